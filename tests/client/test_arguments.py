@@ -1,4 +1,4 @@
-"""What is refused before it is sent, and what is understood."""
+"""The client validates and converts arguments before it sends a request."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ TTL = CreateMode.PERSISTENT_TTL
 
 
 @pytest.mark.parametrize("data", [b"x", bytearray(b"x"), memoryview(b"x")])
-def test_anything_like_bytes_is_data(data: Any) -> None:
-    """It is sent as it is at the moment of the call."""
+def test_bytes_like_objects_are_accepted_as_data(data: Any) -> None:
     assert checked_data(data) == b"x"
 
 
@@ -46,16 +45,15 @@ def test_anything_like_bytes_is_data(data: Any) -> None:
         (lambda: milliseconds(math.nan), MisuseError),
     ],
 )
-def test_wrong_arguments_are_named(refused: Any, error: type[CoordError]) -> None:
-    """They never reach the service, and the error is definite."""
+def test_invalid_arguments_raise_a_definite_error(refused: Any, error: type[CoordError]) -> None:
     with pytest.raises(error) as refusal:
         refused()
 
     assert refusal.value.definite
 
 
-def test_times() -> None:
-    """Seconds become milliseconds, rounded up; infinity means never."""
+def test_seconds_are_converted_to_milliseconds() -> None:
+    """Fractions of a millisecond are rounded up, and infinity means never."""
     assert [milliseconds(each) for each in (0, 0.0001, 1.5)] == [0, 1, 1_500]
     assert milliseconds(math.inf) == NEVER_MS
     assert ttl_ms_of(TTL, 1.5) == 1_500
@@ -63,8 +61,9 @@ def test_times() -> None:
 
 
 @in_virtual_time
-async def test_transactions_are_bounded_and_used_once(cluster: MemoryCluster) -> None:
-    """A thousand operations fit; a committed transaction takes no more."""
+async def test_transaction_has_an_operation_limit_and_cannot_be_reused(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         txn = client.transaction()
         for number in range(TXN_OPERATIONS_MAX):
@@ -87,10 +86,9 @@ async def test_transactions_are_bounded_and_used_once(cluster: MemoryCluster) ->
         lambda client: client.history("/a", limit=object()),
     ],
 )
-async def test_what_has_no_encoding_fails_alone(
+async def test_unencodable_request_fails_without_affecting_other_requests(
     call: Callable[[Client], Coroutine[Any, Any, object]],
 ) -> None:
-    """Its caller hears at once; calls of the same turn, and the writes after it, go their way."""
     cluster = MemoryCluster()
     async with client_of(cluster) as client:
         await client.create("/a")

@@ -1,4 +1,4 @@
-"""Credentials: proven before the session is attached, again on every connection, told apart."""
+"""The client authenticates on every connection, before it attaches the session."""
 
 from __future__ import annotations
 
@@ -52,8 +52,9 @@ def asked(cluster: MemoryCluster) -> list[type]:
 
 
 @in_virtual_time
-async def test_credentials_of_connect_come_first(cluster: MemoryCluster) -> None:
-    """They are proven before the session is attached, and the node knows them."""
+async def test_initial_credentials_are_sent_before_the_connect_request(
+    cluster: MemoryCluster,
+) -> None:
     async with with_auth(cluster, ALICE, ("digest", b"bob:secret")) as client:
         await settle()  # The client does not wait for the reply to Pipeline.
         assert asked(cluster) == [rq.Auth, rq.Auth, rq.Connect, rq.Pipeline]
@@ -66,7 +67,6 @@ async def test_credentials_of_connect_come_first(cluster: MemoryCluster) -> None
 
 @in_virtual_time
 async def test_credentials_are_sent_again_on_every_connection(cluster: MemoryCluster) -> None:
-    """After a reconnect, all of them come before anything else of the session."""
     async with with_auth(cluster, ALICE) as client:
         await client.add_auth(*BOB)
         for _ in range(3):
@@ -79,8 +79,7 @@ async def test_credentials_are_sent_again_on_every_connection(cluster: MemoryClu
 
 
 @in_virtual_time
-async def test_credentials_outlive_the_session(cluster: MemoryCluster) -> None:
-    """They belong to the client: the session that follows an expired one has them too."""
+async def test_credentials_are_reused_after_the_session_expires(cluster: MemoryCluster) -> None:
     async with with_auth(cluster, ALICE) as client:
         first = client.session_id
         cluster.expire(first)
@@ -105,8 +104,9 @@ async def test_refused_credential_fails_the_start(cluster: MemoryCluster) -> Non
 
 
 @in_virtual_time
-async def test_refused_credential_is_forgotten(cluster: MemoryCluster) -> None:
-    """add_auth raises; connection and session go on, and it is not sent again."""
+async def test_rejected_credential_is_not_sent_again_after_a_reconnect(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         with pytest.raises(AuthFailedError):
             await client.add_auth("sasl", b"anything")
@@ -118,8 +118,10 @@ async def test_refused_credential_is_forgotten(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_node_that_refuses_what_another_accepted_is_left(cluster: MemoryCluster) -> None:
-    """Without its identities a client may be refused anything: it goes to another node."""
+async def test_reconnect_is_retried_while_servers_reject_a_previously_accepted_credential(
+    cluster: MemoryCluster,
+) -> None:
+    """Without its identities, the client could be denied any request."""
     async with with_auth(cluster, ALICE) as client:
         session = client.session_id
         cluster.refusals(rq.Auth).extend([AuthFailedError("unknown here")] * 200)
@@ -134,8 +136,8 @@ async def test_node_that_refuses_what_another_accepted_is_left(cluster: MemoryCl
 
 
 @in_virtual_time
-async def test_node_that_is_not_ready_is_left(cluster: MemoryCluster) -> None:
-    """A refusal that passes by itself says nothing about the credential: it is kept."""
+async def test_add_auth_is_retried_after_not_ready_error(cluster: MemoryCluster) -> None:
+    """The error is temporary and does not mean that the credential is invalid."""
     async with client_of(cluster) as client:
         cluster.refusals(rq.Auth).append(NotReadyError("no leader"))
         await client.add_auth(*ALICE)
@@ -144,8 +146,7 @@ async def test_node_that_is_not_ready_is_left(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_lost_answer_is_asked_for_again(cluster: MemoryCluster) -> None:
-    """A connection that breaks before the verdict: the next one gives it."""
+async def test_add_auth_is_retried_after_a_connection_loss(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         cluster.requests_to_lose = 1
         await client.add_auth(*ALICE)
@@ -154,8 +155,7 @@ async def test_lost_answer_is_asked_for_again(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_credential_nobody_waits_for_is_dropped(cluster: MemoryCluster) -> None:
-    """add_auth that ran out of time is not tried on later connections."""
+async def test_credential_is_discarded_when_add_auth_times_out(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         for host in ("n1", "n2", "n3"):
             cluster.kill(host)
@@ -169,8 +169,7 @@ async def test_credential_nobody_waits_for_is_dropped(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_start_does_not_wait_for_ever(cluster: MemoryCluster) -> None:
-    """A node that attaches the session and says nothing about the credential: time runs out."""
+async def test_start_times_out_if_the_auth_request_gets_no_reply(cluster: MemoryCluster) -> None:
     cluster.withheld.add(rq.Auth)
     client = with_auth(cluster, ALICE)
     with pytest.raises(OperationTimeoutError, match="auth: no reply"):
@@ -179,8 +178,7 @@ async def test_start_does_not_wait_for_ever(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_same_credential_twice_is_kept_once(cluster: MemoryCluster) -> None:
-    """Repeating a credential does not make reconnects longer; both callers hear."""
+async def test_duplicate_credential_is_sent_once_on_reconnect(cluster: MemoryCluster) -> None:
     async with with_auth(cluster, ALICE) as client:
         await asyncio.gather(client.add_auth(*ALICE), client.add_auth(*ALICE))
         await client.add_auth(*ALICE)
@@ -193,7 +191,6 @@ async def test_same_credential_twice_is_kept_once(cluster: MemoryCluster) -> Non
 
 @in_virtual_time
 async def test_number_of_credentials_is_bounded(cluster: MemoryCluster) -> None:
-    """One more than the bound is refused before it is sent."""
     names = [f"user{number}:x" for number in range(CREDENTIALS_MAX)]
     async with with_auth(cluster, *(("digest", name) for name in names)) as client:
         with pytest.raises(LimitError):
@@ -205,23 +202,24 @@ async def test_number_of_credentials_is_bounded(cluster: MemoryCluster) -> None:
     ("scheme", "credential"),
     [("digest", "secret-without-user"), ("", "a:b"), ("x" * 65, "a:b"), ("ip", "p" * 4_097)],
 )
-def test_impossible_credential_is_refused_at_once(scheme: str, credential: str) -> None:
-    """What no service could take is a BadArgumentsError that does not quote it."""
+def test_malformed_credential_is_rejected_without_appearing_in_the_error(
+    scheme: str, credential: str
+) -> None:
     with pytest.raises(BadArgumentsError) as refusal:
         with_auth(MemoryCluster(), (scheme, credential))
     assert credential not in str(refusal.value)
 
 
 @pytest.mark.parametrize("auth", [("digest", "a:secret"), "digest:a:secret", [("digest",)]])
-def test_auth_of_another_shape_is_refused(auth: Any) -> None:
-    """The likely slip of giving one credential where a list of them is wanted is named."""
+def test_auth_must_be_a_list_of_scheme_and_credential_pairs(auth: Any) -> None:
+    """Passing a single credential instead of a list is a likely mistake."""
     with pytest.raises(BadArgumentsError, match=r"list of \(scheme, credential\)"):
         Client("h:1", auth=auth)
 
 
 @in_virtual_time
-async def test_works_without_a_session(cluster: MemoryCluster) -> None:
-    """A client without a session proves itself too: stale reads are checked like others."""
+async def test_client_without_a_session_authenticates(cluster: MemoryCluster) -> None:
+    """Stale reads are subject to the same access checks as other reads."""
     client = Client(
         cluster.connect_string,
         SessionSettings(timeout_ms=0),
@@ -236,8 +234,7 @@ async def test_works_without_a_session(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_closing_tells_who_waits(cluster: MemoryCluster) -> None:
-    """A caller of add_auth does not hang when the client is closed."""
+async def test_close_fails_a_pending_add_auth(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         for host in ("n1", "n2", "n3"):
             cluster.freeze(host)
@@ -249,8 +246,7 @@ async def test_closing_tells_who_waits(cluster: MemoryCluster) -> None:
         await client.add_auth(*ALICE)
 
 
-def test_blocking_client(cluster: MemoryCluster) -> None:
-    """The blocking client has the same."""
+def test_blocking_client_supports_add_auth_and_who_am_i(cluster: MemoryCluster) -> None:
     cluster.add_user("mallory", "another password")
     make = SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial, auth=[ALICE]))
     with make as client:
@@ -260,8 +256,8 @@ def test_blocking_client(cluster: MemoryCluster) -> None:
             client.add_auth("digest", "mallory:hunter2")
 
 
-def test_digest_ids_are_zookeepers() -> None:
-    """The id that ZooKeeper documents for super:test, and its rule for names."""
+def test_digest_id_matches_zookeeper() -> None:
+    """ZooKeeper documents this id for super:test, and allows no colon in a user name."""
     assert digest_id("super", "test") == "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
     with pytest.raises(BadArgumentsError):
         digest_id("a:b", "c")
@@ -269,8 +265,10 @@ def test_digest_ids_are_zookeepers() -> None:
 
 @pytest.mark.parametrize("timeout_ms", [10_000, 0])
 @in_virtual_time
-async def test_timeout_names_revoked_credentials(cluster: MemoryCluster, timeout_ms: int) -> None:
-    """With or without a session: retries pause, and a later outage is reported as an outage."""
+async def test_timeout_error_mentions_revoked_credentials(
+    cluster: MemoryCluster, timeout_ms: int
+) -> None:
+    """A later outage must be reported as an outage, not as an authentication failure."""
     async with client_of(cluster, timeout_ms=timeout_ms) as client:
         await client.add_auth(*ALICE)
         cluster.refusals(rq.Auth).extend([AuthFailedError("revoked")] * 200)
@@ -291,7 +289,7 @@ async def test_timeout_names_revoked_credentials(cluster: MemoryCluster, timeout
 
 
 @in_virtual_time
-async def test_timeout_names_a_denied_reconnect(cluster: MemoryCluster) -> None:
+async def test_timeout_error_mentions_a_denied_reconnect(cluster: MemoryCluster) -> None:
     """A certificate whose user was deleted is refused in the handshake."""
     async with client_of(cluster) as client:
         cluster.refusals(rq.Connect).extend([NoAuthError("log in first")] * 200)
@@ -310,7 +308,9 @@ def operate(cluster, action, **arguments):
 @pytest.mark.parametrize("every_s", [2, 6], ids=["before-expiry", "after-expiry"])
 @in_virtual_time
 async def test_a_session_lasts_as_long_as_its_token_is_renewed(is_required, every_s):
-    """The first token was sent for ever, so its expiry made every later reconnect fail."""
+    """If the client kept sending the first token, every reconnect would fail after that token
+    expired.
+    """
     cluster = MemoryCluster(auth_required=is_required)
     operate(cluster, "add_user")
     token = operate(cluster, "create_token", ttl_ms=3_000)

@@ -56,15 +56,14 @@ def test_round_robin_uses_only_eligible_instances():
         world.send(1)
 
 
-def test_weighted_is_exact_and_smooth():
-    """Each cycle has the configured shares, and no instance gets all of its share in a row."""
+def test_weighted_policy_interleaves_instances_in_proportion_to_their_weights():
     chosen = World("weighted", instance("a", weight=5), instance("b", weight=2), C).send(80)
     assert Counter(chosen) == {"a": 50, "b": 20, "c": 10}
     assert "aaaa" not in chosen
 
 
-def test_least_outstanding():
-    """Open requests spread by weight, and their counts survive a change of the view."""
+def test_least_outstanding_policy_balances_open_requests_by_weight():
+    """The counts of open requests are kept when the set of instances changes."""
     world = World("least_outstanding", instance("a", weight=3), B)
     picks = [world.balancer.pick() for _ in range(8)]
     assert Counter(pick.instance.id for pick in picks) == {"a": 6, "b": 2}
@@ -75,8 +74,10 @@ def test_least_outstanding():
     assert sorted(world.send(3)) == ["a", "b", "c"]
 
 
-def test_fastest_prefers_and_remeasures():
-    """The fastest gets most requests, a recovery is noticed, and quick failures attract none."""
+def test_fastest_policy_prefers_the_instance_with_the_lowest_latency():
+    """It detects that a slow instance has recovered, and does not favour an instance that fails
+    quickly.
+    """
     world = World("fastest", A, B, eject_s=0)
     assert world.send(100, seconds={"a": 0.01, "b": 0.1}).count("b") == 1
     assert world.send(4_000, seconds={"a": 0.01, "b": 0.001}).endswith("b" * 100)
@@ -103,8 +104,7 @@ def test_consistent_hash():
         world.balancer.pick()
 
 
-def test_ejection_doubles_and_resets():
-    """Three failures eject; one more after the return doubles the time; a success resets it."""
+def test_ejection_time_doubles_after_another_failure_and_resets_after_a_success():
     world = World("round_robin", A, B)
     assert world.send(20, failing="b").count("b") == 3
     assert world.balancer.ejected == (B,)
@@ -119,7 +119,7 @@ def test_ejection_doubles_and_resets():
     assert world.balancer.ejected == ()
 
 
-def test_requests_in_flight_eject_once():
+def test_concurrent_failures_eject_an_instance_only_once():
     """A burst of failures does not multiply the ejection time."""
     world = World("round_robin", A)
     for pick in [world.balancer.pick() for _ in range(20)]:
@@ -128,7 +128,7 @@ def test_requests_in_flight_eject_once():
     assert world.balancer.ejected == ()
 
 
-def test_backups_then_ejected_instances_are_the_fallback():
+def test_balancer_falls_back_to_backups_and_then_to_ejected_instances():
     """Ejection never leaves a service without an instance; ``exclude`` can."""
     spare = instance("k", backup=True)
     world = World("round_robin", A, spare)
@@ -139,7 +139,7 @@ def test_backups_then_ejected_instances_are_the_fallback():
 
 
 @pytest.mark.parametrize(("error", "ejected"), [(OSError, (A,)), (asyncio.CancelledError, ())])
-def test_exceptions_count_as_failures(error, ejected):
+def test_exceptions_other_than_cancellation_count_as_failures(error, ejected):
     """A cancellation is not the instance's fault."""
     balancer = World("round_robin", A, eject_after=1).balancer
     with pytest.raises(error), balancer.pick():
@@ -147,8 +147,7 @@ def test_exceptions_count_as_failures(error, ejected):
     assert balancer.ejected == ejected
 
 
-def test_old_losses_are_forgotten():
-    """Only instances that were lost at about the same time as the last one are a fallback."""
+def test_only_the_most_recently_removed_instances_are_used_as_a_fallback():
     roster = Roster("web")
     for each in (A, B, C):
         roster.put(each.id, each.encode(), 0)
@@ -159,7 +158,7 @@ def test_old_losses_are_forgotten():
     assert roster.state(110_000).available == (B, C)
 
 
-def test_a_service_name_is_not_a_view():
-    """The first pick used to fail with an AttributeError."""
+def test_balancer_rejects_a_service_name_in_place_of_a_view():
+    """Without the check, the first pick would fail with an AttributeError."""
     with pytest.raises(TypeError, match="needs a ServiceView, not str"):
         Balancer("web")

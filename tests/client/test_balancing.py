@@ -36,7 +36,7 @@ def _names(monkeypatch):
 @pytest.mark.parametrize(
     "hosts", ["all", "a,a,a,b,c", "a,alias,b,c", "a,bc", "a,all", "down,a,b,c"]
 )
-async def test_each_server_gets_the_same_share(real, hosts):
+async def test_each_server_gets_the_same_number_of_clients(real, hosts):
     """The six clients' random numbers are evenly spaced, so the shares are exact."""
 
     class Dialer(TcpDialer):
@@ -54,8 +54,8 @@ async def test_each_server_gets_the_same_share(real, hosts):
     assert Counter(servers) == {1: 2, 2: 2, 3: 2}
 
 
-async def test_addresses_of_a_name_take_turns_in_random_order():
-    """Dialing another name in between does not skip a turn."""
+async def test_addresses_of_a_host_name_are_dialed_round_robin_in_random_order():
+    """Dialing another name in between does not skip an address."""
     dialed = []
 
     class Dialer(TcpDialer):
@@ -71,14 +71,14 @@ async def test_addresses_of_a_name_take_turns_in_random_order():
     assert orders == {"232", "323"}
 
 
-def test_every_order_is_equally_likely():
-    """So the clients of a failed server divide among all the others."""
+def test_every_order_of_shuffled_hosts_is_equally_likely():
+    """This spreads the clients of a failed server over all the other servers."""
     orders = Counter("".join(shuffled("abcda", (n + 0.5) / 48)) for n in range(48))
     assert list(orders.values()) == [2] * 24
 
 
 def test_hosts_can_be_a_list(real):
-    """With a chroot on any entry."""
+    """Any entry may have the chroot suffix."""
     assert join_hosts(["h1/app", "h2:1", "h3/app/"]) == "h1,h2:1,h3/app"
     with sync.connect(list(real.servers.values())) as client:
         assert client.exists("/")
@@ -86,6 +86,5 @@ def test_hosts_can_be_a_list(real):
 
 @pytest.mark.parametrize("hosts", [[], None, b"h1", [("h1", 2181)], ["h1/a", "h2/b"]])
 def test_invalid_host_lists_are_refused(hosts):
-    """Before any connection is attempted."""
     with pytest.raises(errors.MisuseError, match="hosts"):
         Client(hosts)

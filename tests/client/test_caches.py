@@ -1,4 +1,4 @@
-"""Caches equal the tree at the revision that they name, whatever happens to the connection."""
+"""A cache matches the tree at the revision that it reports, even after connection faults."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PATIENCE_S = 40
 
 
 def to(hosts, **options):
-    """A client that outlasts the faults."""
+    """Return a client whose request timeout is longer than the injected faults."""
     return connect(hosts, request_timeout_s=PATIENCE_S, **options)
 
 
@@ -103,7 +103,7 @@ class Model:
 
 
 @pytest.mark.slow
-async def test_one_revision_through_loads_and_faults(coord_cluster, monkeypatch):
+async def test_cache_snapshots_stay_consistent_during_loads_and_faults(coord_cluster, monkeypatch):
     """Small pages and buffers make loads span many transactions and pause their watches."""
     monkeypatch.setattr("coord_client.subtree.READS_IN_FLIGHT", 3)
     monkeypatch.setattr("coord_client.watches.BUFFER_CHANGES_MAX", 25)
@@ -134,7 +134,9 @@ async def test_one_revision_through_loads_and_faults(coord_cluster, monkeypatch)
 
 @pytest.mark.slow
 async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, monkeypatch):
-    """The watch paused after each bufferful, so a cache never caught up with a busy writer."""
+    """If the watch paused whenever the buffer filled, a cache would never catch up with a busy
+    writer.
+    """
     monkeypatch.setattr("coord_client.watches.BUFFER_CHANGES_MAX", 25)
     async with to(coord_cluster.hosts) as writer, to(coord_cluster.hosts) as reader:
         model = Model(writer)
@@ -152,7 +154,7 @@ async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, 
 
 
 @pytest.mark.slow
-async def test_compacted_history_becomes_one_update(monkeypatch):
+async def test_cache_reloads_in_one_update_after_history_is_compacted(monkeypatch):
     """The old contents stay readable until the new ones are complete."""
     options = partial(StoreOptions, limits=ApplyLimits(history_entries=64))
     monkeypatch.setattr("coord.testing.server.StoreOptions", options)
@@ -182,8 +184,7 @@ async def test_compacted_history_becomes_one_update(monkeypatch):
 
 
 @pytest.mark.integration
-async def test_restored_cluster_takes_back_lost_writes(tmp_path):
-    """The cache has seen a transaction that the backup lacks."""
+async def test_cache_reverts_writes_that_are_missing_from_a_restored_backup(tmp_path):
     with contextlib.closing(processes.Cluster(tmp_path, 1)) as cluster:
         http, backup = f"{processes.HOST}:{processes.free_port()}", tmp_path / "backup"
         cluster[1].start(cluster.initial, "--set", f"node.http={http}")
@@ -205,8 +206,12 @@ async def test_restored_cluster_takes_back_lost_writes(tmp_path):
             assert data_of(cache.snapshot()) == {"/t": b"2", "/t/kept": b"1"}
 
 
-async def test_iterators_merge_and_end_with_the_client(coord_cluster, caplog):
-    """At the root of a chroot that does not exist yet, beside a callback that raises."""
+async def test_changes_iterator_merges_updates_and_ends_when_the_client_closes(
+    coord_cluster, caplog
+):
+    """The cache is at the root of a chroot that does not exist yet, and has a callback
+    that raises.
+    """
     async with to(coord_cluster.hosts + "/app") as client:
         cache = await ChildrenCache(client, "/").start()
         cache.on_change(lambda _: 1 / 0)
@@ -226,7 +231,7 @@ async def test_iterators_merge_and_end_with_the_client(coord_cluster, caplog):
         await cache.wait_for()
 
 
-async def test_unreadable_znodes_and_unrelated_revisions(coord_cluster):
+async def test_cache_omits_unreadable_znodes_and_can_wait_for_an_unrelated_revision(coord_cluster):
     """A cache that followed the changes equals one that loads afterwards."""
     async with to(coord_cluster.hosts) as client, TreeCache(client, "/t") as early:
         await client.create("/t/x", acl=(Acl(ALL & ~READ, "world", "anyone"),), make_parents=True)

@@ -62,7 +62,7 @@ def block_callbacks(client, gate):
 
 
 def test_slow_callback_delays_only_callbacks(cluster, client, gate):
-    """Requests, configuration and the notice of a lost lock do not wait for it."""
+    """Requests, live configuration and the detection of a lost lock are not delayed."""
     hold, states = client.lock("/lock").acquire(), queue.SimpleQueue()
     client.on_state(states.put)
     block_callbacks(client, gate)
@@ -81,7 +81,9 @@ def test_slow_callback_delays_only_callbacks(cluster, client, gate):
 
 @pytest.mark.needs("django")
 def test_every_callback_can_use_the_client_and_django(cluster, client):
-    """``async_unsafe`` is the guard of Django's ORM. All callbacks share one thread."""
+    """Django's ORM uses ``async_unsafe`` to reject calls from an event loop. All callbacks share
+    one thread.
+    """
     from django.utils.asyncio import async_unsafe
 
     threads = {}
@@ -110,8 +112,8 @@ def test_every_callback_can_use_the_client_and_django(cluster, client):
     assert len(set(threads.values()) - {threading.current_thread()}) == 1
 
 
-def test_wait_for_includes_callbacks(client, gate):
-    """It keeps to its timeout, and names the callback that is in the way."""
+def test_wait_for_waits_for_queued_callbacks(client, gate):
+    """If it times out, the error names the callback that is still running."""
     with client.live_config("/c", default=0) as config:
         seen = []
         config.on_change(lambda value: seen.append((value, config.wait_for() >= value)))
@@ -128,7 +130,7 @@ def test_wait_for_includes_callbacks(client, gate):
         assert seen == [(1, True), (2, True)]
 
 
-def test_backlog_is_merged(client, gate, monkeypatch, caplog):
+def test_updates_are_merged_when_the_callback_backlog_is_full(client, gate, monkeypatch, caplog):
     """Replaying the merged updates still gives the cache's contents."""
     monkeypatch.setattr(callbacks, "BACKLOG_MAX", 3)
     monkeypatch.setattr(callbacks, "SLOW_S", 0.01)
@@ -155,8 +157,7 @@ def test_backlog_is_merged(client, gate, monkeypatch, caplog):
     assert caplog.text.count("for the cache of /block has run for") == 1
 
 
-def test_removed_callback_is_not_called(client, gate):
-    """Not even for a change that was already queued."""
+def test_removed_callback_is_not_called_for_an_already_queued_change(client, gate):
     seen = []
     with client.node_cache("/n") as cache:
         remove = cache.on_change(seen.append)
@@ -169,8 +170,9 @@ def test_removed_callback_is_not_called(client, gate):
     assert seen == []
 
 
-def test_stuck_callback_does_not_hold_up_the_close(cluster, client, gate, monkeypatch, caplog):
-    """The session ends, and a warning names the callback."""
+def test_close_logs_a_warning_and_stops_waiting_for_a_stuck_callback(
+    cluster, client, gate, monkeypatch, caplog
+):
     monkeypatch.setattr(callbacks, "CLOSE_WAIT_S", 0.01)
     block_callbacks(client, gate)
     client.close()
@@ -178,8 +180,8 @@ def test_stuck_callback_does_not_hold_up_the_close(cluster, client, gate, monkey
     assert "closing the client without waiting any longer" in caplog.text
 
 
-def test_callback_closes_the_client(cluster, client):
-    """Another thread's close returns only when the session has ended."""
+def test_callback_can_close_the_client(cluster, client):
+    """A concurrent close() in another thread returns only when the session has ended."""
     session, states = client.session_id, []
     client.on_state(states.append)
     hold = client.lock("/lock").acquire()
@@ -193,8 +195,10 @@ def test_callback_closes_the_client(cluster, client):
         assert other.why_session(session)["reason"]["kind"] == "closed"
 
 
-def test_slow_decoder(client, gate, monkeypatch, caplog):
-    """Values are decoded in order, the newest is never skipped, and a restart loses none."""
+def test_slow_decoder_skips_intermediate_values_but_not_the_newest(
+    client, gate, monkeypatch, caplog
+):
+    """Values are decoded in order, and queued values survive a restart of the live config."""
     monkeypatch.setattr(sync_config, "BACKLOG_MAX", 3)
     monkeypatch.setattr(sync_config, "SLOW_S", 0.1)
     config, seen = client.live_config("/c", convert=gate, default=0).start(), []
@@ -217,11 +221,11 @@ def test_slow_decoder(client, gate, monkeypatch, caplog):
     assert caplog.text.count("skips values") == 1
 
 
-def test_decoded_value_follows_every_reply(cluster, client, request):
-    """After its own write, a client read the previous value, because the reply came first."""
+def test_live_config_reflects_the_clients_own_writes_immediately(cluster, client, request):
+    """The reply to a write can arrive before the new value has been decoded."""
 
     def convert(value):
-        other.sync()  # A round trip, so that the reply wins.
+        other.sync()  # Delay decoding until the write's reply has arrived.
         return int(value)
 
     with (
@@ -240,7 +244,9 @@ def test_decoded_value_follows_every_reply(cluster, client, request):
             assert isinstance(config.error, DecodeError)
 
 
-def test_read_without_a_later_reply_does_not_wait(cluster, client, gate, request, monkeypatch):
+def test_reading_a_live_config_does_not_wait_to_decode_another_clients_write(
+    cluster, client, gate, request, monkeypatch
+):
     """A slow decoder does not hold up a program that only reads its configuration."""
     monkeypatch.setattr(sync_config, "SLOW_S", 2 * HANG_S)
     with client.live_config("/c", convert=gate, default=0) as config:
@@ -266,8 +272,7 @@ def test_election_waits_for_the_decoder(client, gate):
     assert (seen, config.wait_loaded()) == ([[1]], 1)
 
 
-def test_decoder_does_not_wait_for_itself(client, monkeypatch):
-    """It can take a lock and read the previous value."""
+def test_decoder_can_take_a_lock_and_read_the_previous_value_without_deadlock(client, monkeypatch):
     monkeypatch.setattr(sync_config, "SLOW_S", 2 * HANG_S)
 
     def add(value):
@@ -280,7 +285,9 @@ def test_decoder_does_not_wait_for_itself(client, monkeypatch):
 
 
 def test_group_view_reports_changes(client):
-    """Its callback may use the client, and its wait has a timeout and ignores reads."""
+    """The callback may use the client. Reading ``members`` does not consume the change that
+    ``wait_changed`` waits for.
+    """
     group, seen = client.group("/g"), []
     view = group.view()
     view.on_change(lambda members: seen.append(client.sync() and dict(members)))
@@ -298,7 +305,7 @@ def test_group_view_reports_changes(client):
 
 @pytest.mark.slow
 def test_start_waits_for_a_slow_decoder(client, gate):
-    """The default is for a cluster that does not answer."""
+    """The default value is meant for an unreachable cluster, not for a slow decoder."""
     client.put("/c", b"1")
     config = client.live_config("/c", convert=gate, default=0)
     with ThreadPoolExecutor(1) as pool:
@@ -310,8 +317,8 @@ def test_start_waits_for_a_slow_decoder(client, gate):
 
 
 @pytest.mark.parametrize("kind", [SystemExit, BaseException])
-def test_decoder_that_exits(client, kind):
-    """That rejects one value, and later ones are decoded. gevent's Timeout is a BaseException."""
+def test_base_exception_in_a_decoder_rejects_only_that_value(client, kind):
+    """The Timeout of gevent is a BaseException, for example."""
 
     def convert(value):
         if not value:
@@ -327,7 +334,7 @@ def test_decoder_that_exits(client, kind):
 
 
 @pytest.mark.parametrize("closed", ["config", "client"])
-def test_decoder_keeps_one_thread(client, closed):
+def test_decoder_runs_in_one_thread_that_exits_on_close(client, closed):
     """Django would leave a database connection open for each thread."""
     config = client.live_config("/c", lambda _: threading.current_thread(), default=None).start()
     threads = {config.wait_for(client.put("/c", b"%d" % number).mzxid) for number in range(3)}
@@ -338,7 +345,7 @@ def test_decoder_keeps_one_thread(client, closed):
 
 
 def test_stuck_decoder_is_reported(client, gate, monkeypatch, caplog):
-    """For example, it needs a lock that the caller of ``start`` holds."""
+    """A decoder can get stuck on a lock that the caller of ``start`` holds, for example."""
     monkeypatch.setattr(sync_config, "SLOW_S", 0)
     with client.live_config("/c", convert=gate, default=0) as config:
         client.put("/c", b"1")
@@ -351,7 +358,7 @@ def test_stuck_decoder_is_reported(client, gate, monkeypatch, caplog):
         assert config.wait_for() == 1
 
 
-def test_merging_does_not_sort_on_the_loop(client, gate, monkeypatch):
+def test_merging_queued_updates_does_not_sort_them_on_the_event_loop(client, gate, monkeypatch):
     """Sorting all merged changes again for each update would hold up the heartbeats."""
     monkeypatch.setattr(callbacks, "BACKLOG_MAX", 2)
     compared = []
@@ -379,7 +386,7 @@ def test_convert_consumes_a_generator(client):
         assert config.value == [b"a", b"b"]
 
 
-def test_wait_connected_includes_callbacks(cluster, gate):
+def test_wait_connected_waits_for_state_callbacks(cluster, gate):
     """A background client's ``start`` returns too early to wait for them."""
     client = sync.connect(cluster.hosts, background=True)
     client.on_state(gate)
@@ -393,8 +400,8 @@ def test_wait_connected_includes_callbacks(cluster, gate):
         assert gate.seen == [ConnectionState.CONNECTED]
 
 
-def test_start_without_waiting_ignores_callbacks(client, gate, monkeypatch, caplog):
-    """Its caller may hold a lock that they need."""
+def test_start_with_wait_false_does_not_wait_for_callbacks(client, gate, monkeypatch, caplog):
+    """The caller may hold a lock that the callbacks need."""
     monkeypatch.setattr(sync_caches, "CLOSE_WAIT_S", 0)
     for follower in (client.node_cache("/n"), client.catalog()):
         follower.on_change(gate)

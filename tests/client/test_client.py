@@ -30,7 +30,6 @@ from tests.support.client.virtual import in_virtual_time
 
 @in_virtual_time
 async def test_created_node_can_be_read(cluster: MemoryCluster) -> None:
-    """What create wrote, get returns, with the same stat."""
     async with client_of(cluster) as client:
         created = await client.create("/a", b"one")
         node = await client.get("/a")
@@ -41,14 +40,12 @@ async def test_created_node_can_be_read(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 async def test_exists_of_a_missing_node_is_none(cluster: MemoryCluster) -> None:
-    """Exists answers None rather than raising."""
     async with client_of(cluster) as client:
         assert await client.exists("/nothing") is None
 
 
 @in_virtual_time
-async def test_set_compares_the_version(cluster: MemoryCluster) -> None:
-    """A set with another version is refused and says that it did not happen."""
+async def test_set_with_a_wrong_version_raises_a_definite_error(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         await client.create("/a", b"one")
         stat = await client.set("/a", b"two", version=0)
@@ -71,8 +68,7 @@ async def test_put_creates_then_sets(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_create_with_parents_makes_what_is_missing(cluster: MemoryCluster) -> None:
-    """Missing parents are created; without the flag the error names the missing node."""
+async def test_create_with_make_parents_creates_missing_parents(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         with pytest.raises(NoNodeError):
             await client.create("/a/b/c")
@@ -84,8 +80,7 @@ async def test_create_with_parents_makes_what_is_missing(cluster: MemoryCluster)
 
 
 @in_virtual_time
-async def test_sequential_names_come_back(cluster: MemoryCluster) -> None:
-    """The created path has the suffix that the service chose."""
+async def test_sequential_create_returns_the_path_with_its_suffix(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         await client.create("/q")
         mode = CreateMode.PERSISTENT_SEQUENTIAL
@@ -96,8 +91,9 @@ async def test_sequential_names_come_back(cluster: MemoryCluster) -> None:
 
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
-async def test_children_are_paged_inside(cluster: MemoryCluster) -> None:
-    """A listing longer than a page comes back whole; an expired page starts it again."""
+async def test_children_fetches_all_pages_and_restarts_an_expired_listing(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/d")
         await asyncio.gather(*(client.create(f"/d/{number}") for number in range(8)))
@@ -115,8 +111,7 @@ async def test_children_are_paged_inside(cluster: MemoryCluster) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
-async def test_recursive_delete(cluster: MemoryCluster) -> None:
-    """Everything below goes; without the flag a node with children stays."""
+async def test_only_a_recursive_delete_removes_a_node_with_children(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         await client.create("/a/b/c/d", make_parents=True)
         await asyncio.gather(*(client.create(f"/a/b/{number}") for number in range(300)))
@@ -129,7 +124,6 @@ async def test_recursive_delete(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 async def test_acl_round_trip(cluster: MemoryCluster) -> None:
-    """An ACL that was set is returned as values."""
     acl = (Acl(31, "world", "anyone"), Acl(1, "digest", "u:p"))
     async with client_of(cluster) as client:
         await client.create("/a")
@@ -157,7 +151,9 @@ async def test_transaction_commits_at_the_end_of_its_block(cluster: MemoryCluste
 
 @in_virtual_time
 async def test_transaction_whose_outcome_is_unknown_is_not_repeated(cluster: MemoryCluster) -> None:
-    """A job that was perhaps queued, which the block has dealt with, would otherwise run twice."""
+    """If leaving the block committed again after the timeout was handled, the job could be queued
+    twice.
+    """
     async with client_of(cluster) as client:
         await client.create("/q")
         async with client.transaction() as txn:
@@ -171,7 +167,7 @@ async def test_transaction_whose_outcome_is_unknown_is_not_repeated(cluster: Mem
 
 @in_virtual_time
 async def test_failed_transaction_changes_nothing(cluster: MemoryCluster) -> None:
-    """One refused operation refuses all; the error carries each one's code."""
+    """The error contains a result code for each operation."""
     async with client_of(cluster) as client:
         txn = client.transaction().create("/a").check("/missing").create("/c")
         with pytest.raises(TransactionError) as refusal:
@@ -182,8 +178,7 @@ async def test_failed_transaction_changes_nothing(cluster: MemoryCluster) -> Non
 
 
 @in_virtual_time
-async def test_block_that_raises_commits_nothing(cluster: MemoryCluster) -> None:
-    """An exception inside the transaction's block discards it."""
+async def test_transaction_block_that_raises_commits_nothing(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
 
         async def discard() -> None:
@@ -197,8 +192,9 @@ async def test_block_that_raises_commits_nothing(cluster: MemoryCluster) -> None
 
 
 @in_virtual_time
-async def test_chroot_is_added_and_removed(cluster: MemoryCluster) -> None:
-    """Paths lie under the chroot on the wire and are seen without it by the caller."""
+async def test_chroot_is_added_to_request_paths_and_stripped_from_results(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as outer, client_of(cluster, chroot="/app/x") as inner:
         created = await inner.create("/a/b", make_parents=True)
         txn = inner.transaction().create("/a/c")
@@ -226,8 +222,10 @@ async def test_closing_ends_the_session(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_a_closing_client_announces_no_new_session(cluster, caplog):
-    """If the reply to its close is lost, it reconnects and learns that the session has ended."""
+async def test_closing_client_does_not_log_session_expiry(cluster, caplog):
+    """If the reply to the close request is lost, the client reconnects and finds that the session
+    has ended.
+    """
     client = await client_of(cluster).start()
     cluster.expire_silently(client.session_id)
     cluster.cut()
@@ -238,7 +236,7 @@ async def test_a_closing_client_announces_no_new_session(cluster, caplog):
 
 
 async def _cancelled_at_every_await(work: Coroutine[Any, Any, object], after_s: float) -> None:
-    """As by a cancel scope of anyio, which cancels until the task has left the scope."""
+    """Cancel ``work`` repeatedly until it finishes, as a cancel scope of anyio does."""
     task = asyncio.ensure_future(work)
     await asyncio.sleep(after_s)
     while not task.done():
@@ -248,8 +246,8 @@ async def _cancelled_at_every_await(work: Coroutine[Any, Any, object], after_s: 
 
 @in_virtual_time
 @pytest.mark.parametrize("is_reachable", [True, False])
-async def test_cancelled_close_goes_on(is_reachable: bool) -> None:
-    """The client does not keep a session alive that nobody uses any more."""
+async def test_cancelled_close_completes_in_the_background(is_reachable: bool) -> None:
+    """Otherwise the client would keep an unused session alive."""
     cluster = MemoryCluster()
     client = client_of(cluster)
     await client.start()
@@ -268,7 +266,7 @@ async def test_cancelled_close_goes_on(is_reachable: bool) -> None:
 @in_virtual_time
 @pytest.mark.parametrize("is_reachable", [True, False])
 async def test_a_close_that_times_out_is_logged(is_reachable, caplog):
-    """Its ephemeral znodes stayed, and nothing said why."""
+    """The warning explains why the client's ephemeral znodes still exist."""
     cluster = MemoryCluster()
     client = await client_of(cluster).start()
     if not is_reachable:
@@ -284,7 +282,7 @@ async def test_a_close_that_times_out_is_logged(is_reachable, caplog):
     ("write_s", "closing_s", "is_open"), [(0.25, 5.25, False), (1, 10, True), (3, CLOSE_S, True)]
 )
 async def test_close_waits_while_earlier_writes_are_answered(write_s, closing_s, is_open):
-    """It gave up after 2 s on a busy cluster, and left its ephemeral znodes behind."""
+    """With a fixed short timeout, close() on a busy cluster would leave ephemeral znodes behind."""
     cluster, loop = MemoryCluster(), asyncio.get_running_loop()
     client = await client_of(cluster, timeout_ms=10_000).start()
     session, began_s = client.session_id, loop.time()
@@ -300,7 +298,7 @@ async def test_close_waits_while_earlier_writes_are_answered(write_s, closing_s,
 
 @in_virtual_time
 async def test_cancelled_start_leaves_no_connection(cluster: MemoryCluster) -> None:
-    """Nobody has the client then, so nobody can close it."""
+    """The caller never receives the client, and so cannot close it."""
     cluster.frozen = {"n1", "n2", "n3"}
     client = client_of(cluster)
     await _cancelled_at_every_await(client.start(), after_s=0.1)
@@ -312,8 +310,9 @@ async def test_cancelled_start_leaves_no_connection(cluster: MemoryCluster) -> N
 
 
 @in_virtual_time
-async def test_requests_of_one_turn_leave_in_one_write(cluster: MemoryCluster) -> None:
-    """Concurrent calls share a socket write."""
+async def test_requests_of_one_event_loop_iteration_share_a_socket_write(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/a")
         (connection,) = cluster.connections
@@ -324,8 +323,7 @@ async def test_requests_of_one_turn_leave_in_one_write(cluster: MemoryCluster) -
 
 
 @in_virtual_time
-async def test_no_host_answers(cluster: MemoryCluster) -> None:
-    """Start says why each host failed, and that nothing happened."""
+async def test_start_timeout_reports_why_each_host_failed(cluster: MemoryCluster) -> None:
     cluster.down = {"n1", "n2", "n3"}
     with pytest.raises(OperationTimeoutError, match=r"n1:2181: .*n2:2181: .*refuses") as error:
         await client_of(cluster).start(timeout_s=1)
@@ -338,7 +336,6 @@ async def test_no_host_answers(cluster: MemoryCluster) -> None:
 async def test_bad_paths_are_refused_before_they_are_sent(
     cluster: MemoryCluster, path: str
 ) -> None:
-    """A path that the tree cannot hold costs no round trip."""
     async with client_of(cluster) as client:
         sent = len(cluster.received)
         with pytest.raises(BadArgumentsError):
@@ -348,17 +345,16 @@ async def test_bad_paths_are_refused_before_they_are_sent(
 
 
 @in_virtual_time
-async def test_unstarted_client_is_refused(cluster: MemoryCluster) -> None:
-    """Operations before start name the remedy."""
+async def test_operation_before_start_raises_misuse_error(cluster: MemoryCluster) -> None:
     with pytest.raises(MisuseError, match="async with"):
         await client_of(cluster).get("/a")
 
 
 @in_virtual_time
-async def test_client_is_refused_after_a_fork(
+async def test_operation_after_a_fork_raises_misuse_error(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A copy of the client in a forked child must not speak for its parent's session."""
+    """A forked child must not use its parent's session."""
     async with client_of(cluster) as client:
         with monkeypatch.context() as patch:
             patch.setattr(os, "getpid", lambda: -1)

@@ -55,10 +55,9 @@ class Network:
 @pytest.mark.parametrize("writes", [0, 100])
 @pytest.mark.parametrize(("new_id", "reason"), [("new", "restored or"), ("old", "older data")])
 @fast_in_virtual_time
-async def test_a_replaced_cluster_ends_the_session_and_watches_list_again(
+async def test_replaced_cluster_expires_the_session_and_gives_watches_a_new_listing(
     new_id, reason, writes, listing_max, caplog, monkeypatch
 ):
-    """With a lower or a higher revision, listed at once or in pages."""
     net = Network(new_id)
     monkeypatch.setattr(subtrees, "LIST_ENTRIES_MAX", listing_max)
     async with client_of(net.new) as admin, net.client() as client:
@@ -114,7 +113,7 @@ async def test_a_write_in_flight_is_not_repeated_in_the_new_cluster():
 
 
 @fast_in_virtual_time
-async def test_a_member_joins_again_although_the_new_cluster_repeats_its_session_id():
+async def test_group_member_rejoins_even_if_the_new_cluster_reuses_its_session_id():
     """Recipes recognize a lost session by its id."""
     net = Network()
     async with net.client() as client, client_of(net.old) as other:
@@ -147,7 +146,7 @@ async def test_lagging_servers_cause_no_expiry(cluster):
 @pytest.mark.parametrize("spread", [0.0, 0.5, 0.9])
 @fast_in_virtual_time
 async def test_no_session_is_opened_while_the_hosts_lead_to_two_clusters(spread):
-    """Whichever host comes first; it opens once the stray has stopped."""
+    """The session opens once the host of the other cluster has stopped."""
     net = Network()
     net.move("n3")
     found = f"{IDS['new'].hex()} at n3:2181 and {IDS['old'].hex()} at n1:2181,n2:2181"
@@ -162,8 +161,8 @@ async def test_no_session_is_opened_while_the_hosts_lead_to_two_clusters(spread)
 
 
 @fast_in_virtual_time
-async def test_stray_hosts_do_not_end_a_healthy_session(caplog):
-    """Not even as the majority of the hosts, with a higher revision."""
+async def test_hosts_of_another_cluster_do_not_end_a_healthy_session(caplog):
+    """This holds even if they are the majority of the hosts and have a higher revision."""
     net = Network()
     net.new.write(*(create(f"/{number}") for number in range(100)))
     async with net.client() as client:
@@ -178,8 +177,8 @@ async def test_stray_hosts_do_not_end_a_healthy_session(caplog):
 
 
 @fast_in_virtual_time
-async def test_while_only_a_stray_answers_locks_end_but_the_session_waits():
-    """A client that starts now would get the lock from the stray's cluster."""
+async def test_locks_are_lost_but_the_session_is_kept_while_only_another_cluster_answers():
+    """A client that starts now would get the same lock from the other cluster."""
     net = Network()
     async with net.client() as client:
         hold, session = await Lock(client, "/lock").acquire(), client.session_id
@@ -197,8 +196,7 @@ async def test_while_only_a_stray_answers_locks_end_but_the_session_waits():
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_a_survivor_without_a_quorum_does_not_block_the_restored_cluster():
-    """Neither for a new client nor for a running one."""
+async def test_clients_use_the_restored_cluster_despite_an_old_server_without_a_quorum():
     net = Network()
     async with net.client() as running:
         net.old.kill("n1")
@@ -213,8 +211,8 @@ async def test_a_survivor_without_a_quorum_does_not_block_the_restored_cluster()
 
 @pytest.mark.parametrize(("fault", "delay_s"), [("kill", 0), ("freeze", GRACE_S)])
 @fast_in_virtual_time
-async def test_a_host_that_is_down_is_not_waited_for(cluster, fault, delay_s):
-    """In virtual time. The survey leaves no connection open."""
+async def test_unreachable_host_delays_start_by_at_most_the_grace_period(cluster, fault, delay_s):
+    """The connections that check the hosts' cluster ids are closed afterwards."""
     getattr(cluster, fault)("n1")
     before_ms = now_ms()
     async with client_of(cluster):
@@ -223,8 +221,8 @@ async def test_a_host_that_is_down_is_not_waited_for(cluster, fault, delay_s):
 
 
 @pytest.mark.parametrize(("reached", "has_quorum"), [(1, False), (2, True)])
-def test_a_cluster_in_an_election_counts_as_working(reached, has_quorum):
-    """Its locks are still held, so it must not be overlooked."""
+def test_leaderless_cluster_has_a_quorum_if_most_voters_are_reachable(reached, has_quorum):
+    """Locks are still held during a leader election, so the client must not ignore that cluster."""
     members = [{"role": "voter", "reachable": number < reached} for number in range(3)]
     reply = Reply(1, 0, 0, ({"cluster": "c", "leader": 0, "members": members},))
 
@@ -234,7 +232,9 @@ def test_a_cluster_in_an_election_counts_as_working(reached, has_quorum):
 @on_both_lock_paths
 @fast_in_virtual_time
 async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path(feature_level):
-    """The backup is older than the lock, or the cluster is empty."""
+    """The path is missing if the new cluster is empty or was restored from a backup older than the
+    lock.
+    """
     net = Network(feature_level=feature_level)
     async with client_of(net.old) as holder, net.client() as waiter:
         await Lock(holder, "/lock").acquire()
@@ -247,7 +247,7 @@ async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path(feature_l
 
 @fast_in_virtual_time
 async def test_a_former_holder_deletes_nothing_in_the_new_cluster():
-    """There, another client has the same contender name and even the same token."""
+    """In the new cluster, another client has the same contender name and even the same token."""
     net = Network()
     async with net.client() as former, client_of(net.new) as current:
         lost, held = await Lock(former, "/lock").acquire(), await Lock(current, "/lock").acquire()

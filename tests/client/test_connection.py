@@ -1,4 +1,4 @@
-"""The TCP side: real sockets on loopback, names resolved at every dial, what is logged."""
+"""TCP connections over real loopback sockets, name resolution, and connection logging."""
 
 from __future__ import annotations
 
@@ -73,8 +73,7 @@ async def served(cluster: MemoryCluster, host: str = "127.0.0.1") -> AsyncIterat
         cluster.cut()
 
 
-async def test_operations_over_a_socket(cluster: MemoryCluster) -> None:
-    """Values of a megabyte pass, whatever pieces the network makes of them."""
+async def test_megabyte_values_are_written_and_read_over_a_socket(cluster: MemoryCluster) -> None:
     async with served(cluster) as port, connect(f"127.0.0.1:{port}") as client:
         data = bytes(range(256)) * 4_000
         await client.create("/big", data)
@@ -83,8 +82,9 @@ async def test_operations_over_a_socket(cluster: MemoryCluster) -> None:
         assert all(node.data == data for node in nodes)
 
 
-async def test_reset_connection_is_replaced(cluster: MemoryCluster) -> None:
-    """A reset socket is redialled and the session goes on."""
+async def test_client_reconnects_and_keeps_its_session_after_a_connection_reset(
+    cluster: MemoryCluster,
+) -> None:
     async with served(cluster) as port, connect(f"127.0.0.1:{port}") as client:
         session = client.session_id
         for _ in range(3):
@@ -95,10 +95,9 @@ async def test_reset_connection_is_replaced(cluster: MemoryCluster) -> None:
         assert cluster.sessions[session].generation == 4
 
 
-async def test_names_are_resolved_at_every_dial(
+async def test_host_names_are_resolved_on_every_connection_attempt(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """When the name points elsewhere, the next dial goes there."""
     answers = ["127.0.0.2", "127.0.0.1"]
     asked: list[str] = []
 
@@ -117,8 +116,6 @@ async def test_names_are_resolved_at_every_dial(
 async def test_every_address_of_a_name_is_tried(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One dead address does not hide the live one behind the same name."""
-
     def resolve(host: str, port: int, **options: Any) -> list[tuple[Any, ...]]:
         addresses = ("127.0.0.2", "127.0.0.3", "127.0.0.1")
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (each, port)) for each in addresses]
@@ -130,7 +127,7 @@ async def test_every_address_of_a_name_is_tried(
 
 
 class SilentNames:
-    """A name server that says nothing until it is told to."""
+    """A resolver mock that blocks until ``answers`` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.answers = threading.Event()
@@ -143,10 +140,10 @@ class SilentNames:
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
 
 
-async def test_a_lookup_that_was_given_up_serves_the_next_dial(
+async def test_result_of_a_timed_out_dns_lookup_is_reused_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """There is one for a name at a time, and its answer is not lost; the next dial asks anew."""
+    """Only one lookup per host name runs at a time."""
     names, resolver, host = SilentNames(monkeypatch), Resolver(), Host("coord.test", 2181)
     for _ in range(3):
         with pytest.raises(TimeoutError, match="not resolved"):
@@ -159,8 +156,8 @@ async def test_a_lookup_that_was_given_up_serves_the_next_dial(
     assert names.asked == 2
 
 
-async def test_the_last_answer_serves_while_dns_is_slow_or_down(monkeypatch):
-    """A name that no longer exists is forgotten."""
+async def test_cached_addresses_are_used_while_dns_is_slow_or_down(monkeypatch):
+    """They are not used if DNS reports that the name no longer exists."""
     names, resolver, host = SilentNames(monkeypatch), Resolver(), Host("coord.test", 2181)
     names.answers.set()
     known = await resolver.addresses(host, timeout_s=60)
@@ -182,10 +179,10 @@ async def test_the_last_answer_serves_while_dns_is_slow_or_down(monkeypatch):
         await resolver.addresses(host, timeout_s=60)
 
 
-async def test_a_silent_name_server_takes_no_thread_of_the_program(
+async def test_hanging_dns_lookup_does_not_use_the_default_executor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The loop's executor is the program's, and its threads are waited for at the end."""
+    """The loop's executor belongs to the application, and its threads are joined at exit."""
     names = SilentNames(monkeypatch)
     monkeypatch.setattr(transport, "DIAL_S", 0.01)
     with pytest.raises(OperationTimeoutError, match="not resolved"):
@@ -197,8 +194,8 @@ async def test_a_silent_name_server_takes_no_thread_of_the_program(
     assert not any(name.startswith("asyncio") for name in threads)
 
 
-async def test_a_dial_that_times_out_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The reason was just "TimeoutError", which on Windows is also that of a closed port."""
+async def test_connection_timeout_error_states_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bare "TimeoutError" explains nothing, and on Windows a closed port causes it too."""
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(loop, "sock_connect", lambda *_: loop.create_future())
     monkeypatch.setattr(transport, "DIAL_S", 0.01)
@@ -207,10 +204,10 @@ async def test_a_dial_that_times_out_says_so(monkeypatch: pytest.MonkeyPatch) ->
         await transport.TcpDialer()(Host("127.0.0.1", 1), link)
 
 
-async def test_exit_without_threads_resolves_all_the_same(
+async def test_names_are_resolved_even_if_no_thread_can_be_started(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While the interpreter exits no resolver thread can start: names resolve in place."""
+    """No new thread can start during interpreter shutdown."""
 
     def start(_: threading.Thread) -> None:
         raise RuntimeError("can't create new thread at interpreter shutdown")
@@ -220,8 +217,9 @@ async def test_exit_without_threads_resolves_all_the_same(
         await client.sync()
 
 
-async def test_speaking_to_something_else_is_told(cluster: MemoryCluster) -> None:
-    """A server that answers with another protocol is named as such in the error."""
+async def test_connecting_to_an_http_server_reports_a_protocol_error(
+    cluster: MemoryCluster,
+) -> None:
     loop = asyncio.get_running_loop()
 
     class Stranger(asyncio.Protocol):
@@ -238,8 +236,9 @@ async def test_speaking_to_something_else_is_told(cluster: MemoryCluster) -> Non
         server.close()
 
 
-async def test_accepting_and_hanging_up_is_a_failure(cluster: MemoryCluster) -> None:
-    """A port that takes connections and closes them is backed off from, session or not."""
+async def test_client_backs_off_from_a_server_that_closes_every_connection(
+    cluster: MemoryCluster,
+) -> None:
     loop = asyncio.get_running_loop()
     dials = 0
 
@@ -264,7 +263,6 @@ async def test_accepting_and_hanging_up_is_a_failure(cluster: MemoryCluster) -> 
 async def test_connections_and_expiries_are_logged(
     cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Attached, lost, expired: one line each, for whoever looks."""
     caplog.set_level(logging.INFO, "coord_client")
     async with Client(cluster.connect_string, dial=cluster.dial) as client:
         cluster.cut()
@@ -282,8 +280,9 @@ async def test_connections_and_expiries_are_logged(
 
 
 @in_virtual_time
-async def test_defect_in_dialling_is_reported(cluster: MemoryCluster) -> None:
-    """An error that is no network error reaches the loop's handler instead of vanishing."""
+async def test_unexpected_dial_exception_reaches_the_loops_exception_handler(
+    cluster: MemoryCluster,
+) -> None:
     reported: list[dict[str, Any]] = []
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: reported.append(context))
@@ -296,16 +295,14 @@ async def test_defect_in_dialling_is_reported(cluster: MemoryCluster) -> None:
     assert isinstance(reported[0]["exception"], ZeroDivisionError)
 
 
-def test_clock_and_randomness() -> None:
-    """The clock does not step back, randomness stays within its range."""
+def test_boot_clock_is_monotonic_and_random_spread_is_in_range() -> None:
     first, second = boot_clock_ms(), boot_clock_ms()
 
     assert 0 < first <= second
     assert all(0 <= random_spread() < 1 for _ in range(100))
 
 
-def test_import_is_light() -> None:
-    """The client pulls in no server dependency and little beyond asyncio."""
+def test_importing_the_client_loads_no_server_dependencies() -> None:
     program = (
         "import asyncio, sys; before = set(sys.modules); import coord_client;"
         "new = set(sys.modules) - before;"

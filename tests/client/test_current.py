@@ -1,4 +1,6 @@
-"""A grant never overtakes a local copy, and a default never hides a value without saying so."""
+"""Local copies (caches, views, live configs) are up to date when a lock, leadership or job is
+granted, and a live config reports when its default hides a stored value.
+"""
 
 from __future__ import annotations
 
@@ -124,10 +126,13 @@ def slow_paths(cluster):
 @pytest.mark.parametrize("grant", GRANTS)
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_copies_are_current_at_every_grant(cluster, slow_paths, grant, slow):
-    """A service that started during an outage led first, and wrote from its default.
+async def test_caches_are_up_to_date_when_a_lock_leadership_or_job_is_granted(
+    cluster, slow_paths, grant, slow
+):
+    """Otherwise a service that starts during an outage could become leader and act on its default
+    configuration.
 
-    The second round is an outage after which the watches cannot resume, so the copies load again.
+    The second round is an outage after which the watches cannot resume, so the caches reload.
     """
     async with (
         client_of(cluster) as writer,
@@ -162,8 +167,8 @@ async def test_copies_are_current_at_every_grant(cluster, slow_paths, grant, slo
 
 
 @fast_in_virtual_time
-async def test_copy_that_starts_during_the_campaign(cluster, slow_paths):
-    """The wait comes after the grant then, and a timeout gives the grant back."""
+async def test_campaign_waits_for_a_cache_that_is_started_during_the_campaign(cluster, slow_paths):
+    """If the campaign times out before the cache has loaded, it releases the leadership."""
     async with client_of(cluster) as other, client_of(cluster) as client:
         await other.put("/data", b"1")
         slow_paths.append("/data")
@@ -179,8 +184,8 @@ async def test_copy_that_starts_during_the_campaign(cluster, slow_paths):
 
 
 @fast_in_virtual_time
-async def test_loading_client_does_not_keep_others_waiting(cluster, slow_paths):
-    """It joins the queue only when its copies have loaded."""
+async def test_client_joins_a_lock_queue_only_after_its_caches_have_loaded(cluster, slow_paths):
+    """Otherwise it would keep other clients waiting."""
     slow_paths.append("/data")
     async with client_of(cluster) as other, client_of(cluster) as client:
         await NodeCache(client, "/data").start(wait=False)
@@ -191,8 +196,7 @@ async def test_loading_client_does_not_keep_others_waiting(cluster, slow_paths):
 
 
 @fast_in_virtual_time
-async def test_current_copies_cost_no_request(cluster):
-    """A lock is as cheap with them as without them."""
+async def test_up_to_date_caches_add_no_requests_to_a_lock_acquisition(cluster):
     async with client_of(cluster) as client:
 
         async def requests_of_a_lock():
@@ -212,8 +216,10 @@ async def test_current_copies_cost_no_request(cluster):
     ("fault", "error"), [("invalid", DecodeError), ("unreadable", errors.NoAuthError)]
 )
 @fast_in_virtual_time
-async def test_default_that_hides_a_value_is_refused(cluster, fault, error):
-    """An unusable znode does not prevent an election, but the leader can tell."""
+async def test_require_raises_if_the_config_znode_is_invalid_or_unreadable(cluster, fault, error):
+    """Such a znode does not prevent an election, but the leader can detect that it has only the
+    default.
+    """
     async with client_of(cluster) as writer:
         await writer.put("/c", b"{" if fault == "invalid" else b"1")
     cluster.set_readable("/c", readable=fault != "unreadable")
@@ -239,8 +245,8 @@ async def test_default_that_hides_a_value_is_refused(cluster, fault, error):
 
 
 @fast_in_virtual_time
-async def test_default_stands_for_an_absent_znode(cluster):
-    """It stops doing so if the znode appears with a bad value. A last good value always counts."""
+async def test_default_counts_as_loaded_only_while_the_znode_is_absent(cluster):
+    """Once there has been a valid value, ``require`` returns it despite later invalid ones."""
     async with client_of(cluster) as client:
         config = LiveConfig(client, "/c", default=0)
         with pytest.raises(errors.NotLoadedError, match="not been started"):
@@ -258,8 +264,7 @@ async def test_default_stands_for_an_absent_znode(cluster):
 
 @pytest.mark.parametrize("closed", ["config", "client"])
 @fast_in_virtual_time
-async def test_closing_ends_wait_loaded(cluster, closed):
-    """Nothing could end the wait afterwards."""
+async def test_close_fails_a_pending_wait_loaded(cluster, closed):
     async with client_of(cluster) as client:
         await client.put("/c", b"{")
         config = await LiveConfig(client, "/c", default=0).start()
@@ -271,8 +276,7 @@ async def test_closing_ends_wait_loaded(cluster, closed):
 
 
 @fast_in_virtual_time
-async def test_balancer_blames_a_view_that_has_not_loaded(cluster):
-    """The error said only that the service has no healthy instance."""
+async def test_balancer_error_mentions_that_the_view_has_not_loaded(cluster):
     async with client_of(cluster) as client:
         view = await ServiceView(client, "web").start(wait=False)
         with pytest.raises(NoInstanceError, match="has not loaded yet"):
@@ -283,8 +287,8 @@ async def test_balancer_blames_a_view_that_has_not_loaded(cluster):
 
 
 @fast_in_virtual_time
-async def test_view_is_stale_until_it_follows_the_group(cluster):
-    """An empty background view looked like an empty group."""
+async def test_group_view_is_stale_while_loading_disconnected_or_closed(cluster):
+    """Otherwise a view that has not loaded would look like an empty group."""
     async with client_of(cluster) as client:
         async with Group(client, "/g").view(background=True) as view:
             assert view.is_stale
@@ -307,8 +311,10 @@ async def test_view_is_stale_until_it_follows_the_group(cluster):
     ],
 )
 @fast_in_virtual_time
-async def test_a_timeout_names_the_copy_that_caused_it(cluster, slow_paths, take, timeout_s):
-    """With ``timeout_s=0``, the call waited for the request timeout."""
+async def test_timeout_error_names_the_cache_that_is_still_loading(
+    cluster, slow_paths, take, timeout_s
+):
+    """With ``timeout_s=0``, the call must not wait for the whole request timeout."""
     async with client_of(cluster) as client:
         await client.create("/data")
         await WorkQueue(client, "/q").put(b"")

@@ -29,8 +29,10 @@ def dial(loop_factory, address, port):
         runner.run(main())
 
 
-def test_an_address_needs_no_lookup_on_uvloop():
-    """While DNS was down, the application's own lookups kept the client from reconnecting."""
+def test_connecting_to_an_ip_address_does_not_call_getaddrinfo_on_uvloop():
+    """While DNS is down, the application's lookups can occupy all resolver threads, which would
+    prevent a reconnect.
+    """
 
     class Loop(uvloop.Loop):
         async def getaddrinfo(self, *_, **__):
@@ -45,8 +47,8 @@ def test_an_address_needs_no_lookup_on_uvloop():
 
 
 @pytest.mark.slow
-def test_a_cancelled_dial_closes_no_file_of_the_application():
-    """Older versions of uvloop close the descriptor without telling the socket object."""
+def test_cancelled_dial_does_not_close_a_reused_file_descriptor():
+    """Older versions of uvloop close the descriptor without detaching the socket object."""
     files = []
 
     class Loop(uvloop.Loop):
@@ -62,8 +64,8 @@ def test_a_cancelled_dial_closes_no_file_of_the_application():
         os.close(files[0])
 
 
-def test_ipv6_on_windows():
-    """Its proactor loop takes every pair for an IPv4 address."""
+def test_ipv6_address_is_passed_to_sock_connect_as_a_four_tuple():
+    """The proactor loop on Windows treats every (host, port) pair as an IPv4 address."""
     addresses = []
 
     class Loop(asyncio.SelectorEventLoop):

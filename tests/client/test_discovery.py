@@ -49,7 +49,7 @@ def statuses(state):
 
 
 async def test_view_shows_each_change(client, view):
-    """Health, updates and drains arrive in order, and a deliberate stop is not a loss."""
+    """Changes arrive in order, and an instance that stops cleanly is not listed as lost."""
     seen = []
     view.on_change(lambda state: seen.append(statuses(state).get("a")))
     async with web(client, healthy=False) as service:
@@ -69,8 +69,10 @@ async def test_view_shows_each_change(client, view):
     assert [each for each in seen if each] == expected.split()
 
 
-async def test_lost_instances_are_the_last_resort(coord_cluster, client, view):
-    """Losing every session does not empty the list, and instances return with their new state."""
+async def test_instances_with_expired_sessions_stay_available_if_no_others_exist(
+    coord_cluster, client, view
+):
+    """After reconnecting, the instances register again with their latest state."""
     async with web(client) as service, web(client, "sick", healthy=False):
         await view.wait_for()
         coord_cluster.partition(client)
@@ -84,8 +86,10 @@ async def test_lost_instances_are_the_last_resort(coord_cluster, client, view):
         assert view.state.lost == ()
 
 
-async def test_retained_instances_are_released_in_time(client, other):
-    """Without any further change, and iterators see it. A restored catalog continues the wait."""
+async def test_retained_instances_are_dropped_after_retain_s(client, other):
+    """Iterators see the removal without any further change. A catalog that is restored from a dump
+    still retains the instances.
+    """
     async with web(other), ServiceView(other, "web", retain_s=0.2) as view:
         async with Catalog(other) as first:
             for name in "bc":
@@ -107,8 +111,9 @@ async def test_retained_instances_are_released_in_time(client, other):
             assert (len(second.get("web").instances), len(second.get("web").available)) == (1, 3)
 
 
-async def test_outage(coord_cluster, client, view):
-    """Views keep their state and are stale; registrations and changes complete afterwards."""
+async def test_view_keeps_its_state_in_an_outage_and_changes_are_applied_afterwards(
+    coord_cluster, client, view
+):
     async with web(client) as first:
         await view.wait_for()
         coord_cluster.kill_all()
@@ -132,8 +137,10 @@ async def test_deleted_registration_is_restored(client, other, view):
         await until(lambda: statuses(view.state) == {"a": "healthy"})
 
 
-async def test_restart_waits_for_its_id(client, other, view):
-    """A second instance with the same id takes over when the first is gone, with its changes."""
+async def test_instance_with_a_duplicate_id_registers_after_the_first_one_closes(
+    client, other, view
+):
+    """Updates made while it waits are included in the registration."""
     first, second = await web(other).start(), web(client)
     with pytest.raises(errors.OperationTimeoutError):
         await second.start(0.05)
@@ -145,8 +152,8 @@ async def test_restart_waits_for_its_id(client, other, view):
         await until(lambda: [each.weight for each in view.state.available] == [2])
 
 
-async def test_operator_drain_survives_a_restart(client, other, view):
-    """The marker applies to the id until it is removed, and is no member of the group."""
+async def test_operator_drain_survives_a_restart_of_the_instance(client, other, view):
+    """The drain marker is not listed as a member of the group."""
     group = Group(other, "/services/web")
     async with group.view() as members, web(client):
         await drain(other, "web", "a")
@@ -162,8 +169,8 @@ async def test_operator_drain_survives_a_restart(client, other, view):
         await drain(other, "missing", "a")
 
 
-async def test_drain_follows_the_services_acl(coord_cluster, other, view):
-    """Readers see the drain of an operator whose own znodes are private, and cannot undo it."""
+async def test_drain_marker_uses_the_acl_of_the_service(coord_cluster, other, view):
+    """Readers see the drain even if the operator's default ACL is private, and cannot undo it."""
     owner = Acl(ALL, "digest", digest_id("ops", "secret"))
     login = [("digest", "ops:secret")]
     async with (
@@ -176,8 +183,8 @@ async def test_drain_follows_the_services_acl(coord_cluster, other, view):
             await undrain(other, "web", "a")
 
 
-async def test_foreign_znodes_do_not_break_the_catalog(client):
-    """Invalid records are listed apart, and other services keep their state objects."""
+async def test_invalid_znodes_do_not_break_the_catalog(client):
+    """Invalid records are listed separately, and other services keep their state objects."""
     async with Catalog(client) as catalog, web(client):
         before = (await catalog.wait_for())["web"]
         for path, data in {
@@ -198,8 +205,7 @@ async def test_foreign_znodes_do_not_break_the_catalog(client):
         assert catalog.get("db").available == ()
 
 
-def test_blocking_client(coord_cluster):
-    """The blocking forms register and follow, also at another root."""
+def test_blocking_client_registers_a_service_and_watches_the_catalog(coord_cluster):
     with sync.connect(coord_cluster.hosts) as client, client.catalog(root="/") as catalog:
         changes = catalog.changes()
         assert "web" not in changes.next()
@@ -214,7 +220,7 @@ def test_blocking_client(coord_cluster):
         assert catalog.wait_for()["web"].instances == ()
 
 
-def test_record_of_the_guide_is_valid():
+def test_example_instance_record_in_the_guide_is_valid():
     """Other clients copy it to register an instance."""
     (record,) = blocks(GUIDE, "json")
     assert decode_instance("web", "a", record.encode()).endpoint == "10.0.0.5:8080"

@@ -38,7 +38,7 @@ RECIPES = {}
 
 
 def recipe(story):
-    """Register a story."""
+    """Register a scenario in ``RECIPES``."""
     RECIPES[story.__name__] = contextlib.asynccontextmanager(story)
     return story
 
@@ -86,7 +86,7 @@ async def lock_story(client, new_lock, observer):
 
 
 def register_lock(name, make):
-    """Register the story of a lock."""
+    """Register the scenario for one kind of lock."""
 
     def story(client, root):
         observer = Lock(client, f"{root}/r")
@@ -103,7 +103,7 @@ register_lock("multi_lock", lambda client, path: MultiLock(client, [path, f"{pat
 
 @recipe
 async def election(client, root):
-    """A candidate leads again, and an observer hears of it."""
+    """The candidate becomes leader again, and an observer is notified."""
     terms, seen = [], []
     candidate = LeaderElection(client, f"{root}/r", "me")
 
@@ -128,7 +128,7 @@ async def election(client, root):
 
 @recipe
 async def group(client, root):
-    """The member is back with its latest data, and is the only one."""
+    """The member rejoins with its latest data, and is the only member."""
     members = Group(client, f"{root}/r")
     async with await members.join("a", b"old") as member, members.view() as view:
         yield
@@ -230,7 +230,7 @@ async def double_barrier(client, root):
 
 @recipe
 async def counter(client, root):
-    """It continues from what the tree holds."""
+    """The counter continues from the value that is stored in the tree."""
     number = Counter(client, f"{root}/r")
     await number.add(5)
     yield
@@ -313,8 +313,8 @@ def hosts():
 
 @pytest.mark.integration
 @pytest.mark.parametrize("edit", [delete_znodes, delete_paths, revert, leave_strays])
-async def test_recipes_recover(edit, hosts, caplog):
-    """All recipes run side by side during the edit. None warns twice about one stray znode."""
+async def test_recipes_recover_after_their_znodes_are_edited(edit, hosts, caplog):
+    """All recipes run concurrently during the edit. None warns twice about the same stray znode."""
     edited = asyncio.Event()
     started = []
 
@@ -349,7 +349,7 @@ async def test_recipes_recover(edit, hosts, caplog):
 
 @pytest.mark.parametrize("make", [Lock, lambda client, path: Semaphore(client, path, 1)])
 async def test_a_persistent_contender_is_skipped(make, hosts, request):
-    """A copy of a lock's znodes would otherwise block it for good."""
+    """Otherwise a persistent copy of a lock's znodes would block the lock forever."""
     async with connect(hosts) as client:
         path = f"/copied{request.node.callspec.indices['make']}"
         lock = make(client, path)
@@ -361,8 +361,8 @@ async def test_a_persistent_contender_is_skipped(make, hosts, request):
             assert await lock.acquire_nowait() is None
 
 
-async def test_a_stray_holder_is_reported_and_is_no_leader(hosts, caplog):
-    """The candidate cannot ignore it, so it says what it is waiting for."""
+async def test_stray_holder_znode_is_logged_and_not_returned_as_the_leader(hosts, caplog):
+    """The candidate cannot ignore the znode, so it logs what it is waiting for."""
     async with connect(hosts) as client:
         candidate = LeaderElection(client, "/blocked", "me")
         await (await candidate.campaign()).release()
@@ -374,7 +374,7 @@ async def test_a_stray_holder_is_reported_and_is_no_leader(hosts, caplog):
         assert (await campaign).is_held
 
 
-async def test_a_former_holder_spares_its_namesake(hosts):
+async def test_former_holder_does_not_delete_a_new_contender_with_the_same_name(hosts):
     """A recreated path numbers its contenders from 0 again."""
     async with connect(hosts) as client:
         former = await Lock(client, "/reused", b"old").acquire()
@@ -386,8 +386,10 @@ async def test_a_former_holder_spares_its_namesake(hosts):
             assert await Lock(client, "/reused").contenders() == [b"new"]
 
 
-async def test_a_restored_round_admits_nobody(hosts):
-    """The record says that the numbers up to 5 have been admitted, in a path that is gone."""
+async def test_double_barrier_ignores_a_restored_round_record(hosts):
+    """The record admits the sequence numbers up to 5, but the recreated path numbers its
+    participants from 0 again.
+    """
     async with connect(hosts) as client:
         first, second = (DoubleBarrier(client, "/rounds", 2) for _ in range(2))
         await client.create("/rounds", b"coord recipe double barrier")
@@ -397,8 +399,7 @@ async def test_a_restored_round_admits_nobody(hosts):
         await asyncio.gather(first.enter(), second.enter())
 
 
-async def test_put_passes_restored_items(hosts):
-    """Their names are the ones that the new directory is about to issue."""
+async def test_queue_put_skips_sequence_numbers_used_by_restored_items(hosts):
     async with connect(hosts) as client:
         queue = WorkQueue(client, "/restored")
         await queue.size()

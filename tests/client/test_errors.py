@@ -11,7 +11,7 @@ from coord_client.errors import ForeignPathError, NoNodeError
 
 
 def test_errors_can_be_imported():
-    """The module has the same objects as ``coord.model.errors``, and the recipes' error."""
+    """The module re-exports all of ``coord.model.errors`` and adds ``ForeignPathError``."""
     assert NoNodeError is errors.NoNodeError
     assert ForeignPathError is coord_client.ForeignPathError
     for name, value in vars(errors).items():
@@ -19,7 +19,7 @@ def test_errors_can_be_imported():
 
 
 def test_failed_writes_state_the_cause(coord_cluster):
-    """The server sends only the path."""
+    """The server sends only the path, so the client has to compose the message."""
     with sync.connect(coord_cluster.hosts) as client:
         client.create("/a")
         with pytest.raises(errors.NodeExistsError, match=r"^znode /a already exists$"):

@@ -41,7 +41,7 @@ def _annotated(value):
         if base.__module__.startswith("coord"):
             for name, member in vars(base).items():
                 is_public = not name.startswith("_") or name.endswith("__")
-                is_public &= name != "__new__"  # A NamedTuple's repeats the fields of its class.
+                is_public &= name != "__new__"  # In a NamedTuple, it only repeats the fields.
                 function = getattr(member, "fget", None) or getattr(member, "__func__", member)
                 if is_public and inspect.isfunction(function):
                     yield function
@@ -53,7 +53,6 @@ def _public_hints(value):
 
 @pytest.mark.parametrize("module", [coord_client, sync], ids=lambda module: module.__name__)
 def test_types_in_signatures_are_exported(module):
-    """``GroupView`` was missing, so a function that took one could not be annotated."""
     exported = [getattr(each, name) for each in (coord_client, module) for name in each.__all__]
     missing = set()
     for name in module.__all__:
@@ -71,13 +70,13 @@ def test_types_in_signatures_are_exported(module):
 
 
 def test_types_of_attributes_are_exported():
-    """These attributes have no annotation for the other test to find."""
+    """These attributes have no annotations, so the test of signatures does not cover them."""
     client = coord_client.connect("localhost")
     assert isinstance(client.admin, coord_client.Admin)
     assert isinstance(coord_client.ReadWriteLock(client, "/a").read, coord_client.BaseLock)
 
 
-def test_both_clients_take_the_same_arguments():
+def test_blocking_and_async_clients_have_the_same_signatures():
     """The blocking client's signatures are written by hand, so they could drift apart."""
 
     def parameters(method):

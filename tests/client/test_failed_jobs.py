@@ -46,8 +46,10 @@ def fail(job):
     return job
 
 
-def test_a_failed_item_lets_the_others_pass(client, path):
-    """Its backoff applies to every consumer, and to a rejected transaction too."""
+def test_item_in_backoff_does_not_block_later_items(client, path):
+    """The backoff applies to every consumer. An ack whose transaction is rejected starts a backoff
+    too.
+    """
     queue = client.work_queue(path, backoff_s=3_600)
     for data in (b"raises", b"rejected", b"good"):
         queue.put(data)
@@ -60,8 +62,7 @@ def test_a_failed_item_lets_the_others_pass(client, path):
     assert (other.get_nowait(), other.size()) == (None, 2)
 
 
-def test_the_backoff_doubles(client, path):
-    """The item keeps its id, and nothing remains after the acknowledgement."""
+def test_the_backoff_doubles_after_each_failure(client, path):
     queue = client.work_queue(path, backoff_s=0.1)
     item, times_ms = queue.put(b""), []
     for attempt in (1, 2, 3):
@@ -94,7 +95,7 @@ def test_dead_letters_are_listed_requeued_and_discarded(client, path):
 
 
 def test_an_item_that_kills_its_consumers_becomes_a_dead_letter(client, hosts, path):
-    """The count is written with the claim, so it needs no cooperation afterwards."""
+    """The attempt is recorded together with the claim, so it counts even if the consumer dies."""
     queue = client.work_queue(path, max_attempts=2)
     queue.put(b"fatal")
     for attempt in (1, 2):
@@ -104,7 +105,7 @@ def test_an_item_that_kills_its_consumers_becomes_a_dead_letter(client, hosts, p
     assert [(each.data, each.attempts) for each in queue.dead_letters()] == [(b"fatal", 2)]
 
 
-async def test_a_cancelled_get_is_no_attempt(hosts, path):
+async def test_cancelled_get_does_not_count_as_an_attempt(hosts, path):
     """An item could otherwise become a dead letter without having been seen."""
     async with connect(hosts) as client:
         queue = WorkQueue(client, path)
@@ -126,8 +127,10 @@ async def test_a_cancelled_get_is_no_attempt(hosts, path):
             await job.release()
 
 
-async def test_a_failure_counts_although_its_task_is_then_cancelled(hosts, path):
-    """A consumer that was cancelled after each failure never made a dead letter."""
+async def test_job_failure_counts_as_an_attempt_even_if_the_task_is_then_cancelled(hosts, path):
+    """Otherwise an item whose consumer is always cancelled after the failure would never become a
+    dead letter.
+    """
 
     async def consume():
         async with connect(hosts) as own, await WorkQueue(own, path, max_attempts=1).get():
@@ -145,8 +148,8 @@ async def test_a_failure_counts_although_its_task_is_then_cancelled(hosts, path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_block", [False, True])
-async def test_a_shutdown_is_no_attempt(hosts, path, has_block):
-    """A deployment that stopped each consumer in turn made a dead letter of a long job."""
+async def test_consumer_shutdown_does_not_count_as_an_attempt(hosts, path, has_block):
+    """Otherwise a rolling restart of the consumers would turn a long job into a dead letter."""
     attempts = asyncio.Queue()
 
     async def consume():
@@ -170,7 +173,7 @@ async def test_a_shutdown_is_no_attempt(hosts, path, has_block):
 @pytest.mark.parametrize(
     ("error", "attempt"), [(KeyboardInterrupt(), 1), (SystemExit(0), 1), (SystemExit(1), 2)]
 )
-def test_an_exit_counts_only_if_it_reports_a_failure(client, path, error, attempt):
+def test_exit_counts_as_an_attempt_only_with_a_nonzero_exit_code(client, path, error, attempt):
     """A job that makes its consumer call sys.exit(1) must not be delivered for ever."""
     client.work_queue(path).put(b"")
     with pytest.raises(type(error)), client.work_queue(path).get():
@@ -179,7 +182,7 @@ def test_an_exit_counts_only_if_it_reports_a_failure(client, path, error, attemp
 
 
 async def test_a_job_that_keeps_timing_out_becomes_a_dead_letter(hosts, path):
-    """Its block sees the same cancellation as in a shutdown."""
+    """A timeout raises the same CancelledError in the job's block as a shutdown does."""
     async with connect(hosts) as client:
         queue = WorkQueue(client, path, max_attempts=2)
         await queue.put(b"")
@@ -193,8 +196,7 @@ async def test_a_job_that_keeps_timing_out_becomes_a_dead_letter(hosts, path):
         assert [each.attempts for each in await queue.dead_letters()] == [2]
 
 
-async def test_a_failure_counts_although_its_thread_is_told_to_stop(hosts, path):
-    """The job still waits for its backoff."""
+async def test_failed_job_gets_a_backoff_even_if_its_worker_thread_is_still_running(hosts, path):
     async with connect(hosts) as client:
         queue, began = WorkQueue(client, path, backoff_s=3_600), threading.Event()
         await queue.put(b"")
@@ -212,8 +214,8 @@ async def test_a_failure_counts_although_its_thread_is_told_to_stop(hosts, path)
         assert await queue.get_nowait() is None
 
 
-def test_records_of_a_removed_item_are_deleted(client, path):
-    """A released client acknowledges an item without knowing of them."""
+def test_attempt_and_backoff_records_of_a_removed_item_are_deleted(client, path):
+    """Clients of earlier releases acknowledge an item without deleting these records."""
     queue = client.work_queue(path, backoff_s=3_600)
     item = queue.put(b"")
     fail(queue.get())
@@ -222,8 +224,7 @@ def test_records_of_a_removed_item_are_deleted(client, path):
     assert client.children(f"{path}/claims") == []
 
 
-def test_a_job_survives_the_loss_of_its_count_but_not_of_its_item(client, path):
-    """Both ways of settling a job agree."""
+def test_ack_and_retry_fail_without_the_item_but_work_without_its_attempt_count(client, path):
     queue = client.work_queue(path)
     for settle in ("ack", "retry"):
         queue.put(b"")
@@ -239,7 +240,6 @@ def test_a_job_survives_the_loss_of_its_count_but_not_of_its_item(client, path):
 
 
 def test_bad_options_are_rejected(client, path):
-    """Nothing is written."""
     for options in ({"max_attempts": 0}, {"max_attempts": "3"}, {"backoff_s": -1}):
         with pytest.raises(errors.BadArgumentsError):
             client.work_queue(path, **options)
@@ -252,7 +252,7 @@ def test_bad_options_are_rejected(client, path):
 async def test_a_backoff_applies_to_a_consumer_that_listed_the_claims_earlier(
     cluster, fails_before
 ):
-    """After a delivery that left no backoff, a slower consumer retried a failed item at once."""
+    """Otherwise a slow consumer with an outdated listing would retry the failed item at once."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         fast, slow = WorkQueue(one, "/q", backoff_s=60), WorkQueue(two, "/q")
         assert await slow.get_nowait() is None

@@ -37,8 +37,8 @@ def file(tmp_path):
 
 @pytest.mark.parametrize("has_acl", [True, False])
 @pytest.mark.parametrize("write", [replace_file, overwrite_file])
-def test_metadata_is_kept(file, write, has_acl):
-    """The directory's default ACL, which a new file would get, is not added either."""
+def test_mode_owner_and_extended_attributes_are_kept(file, write, has_acl):
+    """The file does not inherit the directory's default ACL, as a new file would."""
     if os.geteuid() == 0:
         os.chown(file, 12, 34)
     file.chmod(0o2640)
@@ -54,8 +54,7 @@ def test_metadata_is_kept(file, write, has_acl):
     assert (file.read_bytes(), _metadata(file)) == (b"new", before)
 
 
-def test_hard_links(file, caplog):
-    """Writing in place reaches them. An atomic replacement cannot, and says so."""
+def test_overwrite_keeps_hard_links_and_replace_warns_that_it_breaks_them(file, caplog):
     link = file.with_name("link")
     link.hardlink_to(file)
     overwrite_file(file, b"both", mode=0o600)
@@ -64,8 +63,7 @@ def test_hard_links(file, caplog):
     assert "did not keep its hard links" in caplog.text
 
 
-def test_a_full_disk_leaves_the_old_contents(file, monkeypatch):
-    """Also when writing in place."""
+def test_overwrite_on_a_full_disk_keeps_the_old_contents(file, monkeypatch):
     write = os.write
 
     def write_within_the_file(fd, data):
@@ -80,8 +78,7 @@ def test_a_full_disk_leaves_the_old_contents(file, monkeypatch):
     assert file.read_bytes() == b"old contents"
 
 
-async def test_live_config_keeps_a_symbolic_link(coord_cluster, file):
-    """The file behind the link gets the value."""
+async def test_live_config_writes_through_a_symbolic_link(coord_cluster, file):
     link = file.with_name("link")
     link.symlink_to(file)
     async with connect(coord_cluster.hosts) as client:

@@ -1,4 +1,4 @@
-"""Recipes of ours beside those of other libraries on one path: refused, never both granted."""
+"""Recipes reject a path that another library uses, so that two libraries never both grant it."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ FOREIGN = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "whose"), FOREIGN.items())
-def test_contender_of_another_library_is_refused(name: str, whose: str) -> None:
-    """Lock and election name the node found and whose it is, and leave no contender behind."""
+def test_lock_and_election_reject_a_path_with_another_librarys_znode(name: str, whose: str) -> None:
+    """The error names the znode and the library, and no contender is left behind."""
 
     @in_virtual_time
     async def story() -> None:
@@ -53,8 +53,7 @@ def test_contender_of_another_library_is_refused(name: str, whose: str) -> None:
 
 @on_both_lock_paths
 @in_virtual_time
-async def test_other_data_is_refused(cluster: MemoryCluster) -> None:
-    """A node that somebody keeps data in does not become a lock."""
+async def test_lock_rejects_a_znode_that_holds_application_data(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         await client.create("/x", b"precious")
         with pytest.raises(MisuseError, match="holds a value, not a lock") as refusal:
@@ -65,9 +64,10 @@ async def test_other_data_is_refused(cluster: MemoryCluster) -> None:
 
 @on_both_lock_paths
 @in_virtual_time
-async def test_latecomer_is_seen_by_the_next_contender(cluster: MemoryCluster) -> None:
-    """A path that is ours already: a foreign node that appears stops whoever asks next, and the
-    refused contender leaves the queue."""
+async def test_acquire_fails_if_a_kazoo_znode_appears_in_a_lock_that_is_in_use(
+    cluster: MemoryCluster,
+) -> None:
+    """The rejected contender is removed from the queue."""
     async with client_of(cluster) as one, client_of(cluster) as two, Lock(one, "/x"):
         queue = await one.children("/x")
         await two.create(f"/x/{KAZOO}")
@@ -79,8 +79,9 @@ async def test_latecomer_is_seen_by_the_next_contender(cluster: MemoryCluster) -
 
 @on_both_lock_paths
 @in_virtual_time
-async def test_waiting_contender_is_stopped(cluster: MemoryCluster) -> None:
-    """It was in the queue before the foreign node came: when its turn comes it is not granted."""
+async def test_waiting_contender_fails_if_a_kazoo_znode_appears_before_its_turn(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -95,9 +96,10 @@ async def test_waiting_contender_is_stopped(cluster: MemoryCluster) -> None:
 
 @on_both_lock_paths
 @in_virtual_time
-async def test_grant_beside_a_foreign_node_is_given_back(cluster: MemoryCluster) -> None:
-    """One that appears between the last listing and the grant is seen after it; the holder record
-    goes again."""
+async def test_lock_is_released_if_a_kazoo_znode_appears_just_before_the_grant(
+    cluster: MemoryCluster,
+) -> None:
+    """The znode appears after the last listing, so it can be detected only after the grant."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x"):
             waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
@@ -110,8 +112,9 @@ async def test_grant_beside_a_foreign_node_is_given_back(cluster: MemoryCluster)
 
 
 @in_virtual_time
-async def test_followers_of_an_election_are_told(cluster: MemoryCluster) -> None:
-    """leaders() does not show a leader where others elect one too."""
+async def test_leaders_iterator_raises_if_the_election_path_has_a_kazoo_znode(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client, LeaderElection(client, "/x", "me"):
         await client.create(f"/x/{KAZOO}")
         with pytest.raises(ForeignPathError):
@@ -119,8 +122,9 @@ async def test_followers_of_an_election_are_told(cluster: MemoryCluster) -> None
 
 
 @in_virtual_time
-async def test_group_refuses_contenders(cluster: MemoryCluster) -> None:
-    """Nodes of another recipe are no members: joining, listing and viewing say so."""
+async def test_group_operations_raise_while_the_path_has_a_kazoo_lock_znode(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         group = Group(client, "/g")
         async with await group.join("one"), group.view() as view:
@@ -138,14 +142,17 @@ async def test_group_refuses_contenders(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_member_is_not_named_like_a_contender(cluster: MemoryCluster) -> None:
-    """A name that another library gives its nodes would be taken for its own."""
+async def test_join_rejects_a_member_name_that_looks_like_a_curator_znode(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         with pytest.raises(BadArgumentsError, match="Curator"):
             await Group(client, "/g").join("latch-0000000001")
 
 
-def test_our_own_names_are_nobody_elses() -> None:
-    """Contenders and records of ours, also after the counter has wrapped, and names of people."""
+def test_coord_znode_names_are_not_attributed_to_another_library() -> None:
+    """The names include a contender after the sequence counter has wrapped, and typical member
+    names.
+    """
     for name in ("c-0000000007", "c--000000001", "holder", "web-1", "node-0000000001"):
         assert kind_of(name) is None

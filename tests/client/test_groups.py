@@ -30,13 +30,12 @@ HOSTS = {"n1", "n2", "n3"}
 
 
 def members_of(cluster: MemoryCluster, path: str) -> list[str]:
-    """Who is below a group's node."""
+    """Return the sorted names of the children of a group's znode."""
     return sorted(cluster.nodes[path].children)
 
 
 @in_virtual_time
-async def test_group_members_come_and_go(cluster: MemoryCluster) -> None:
-    """A live view follows joins, updates, leaves and expiries."""
+async def test_group_view_reflects_joins_updates_and_leaves(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         group = Group(one, "/g")
         async with group.view() as view:
@@ -54,11 +53,9 @@ async def test_group_members_come_and_go(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_a_view_that_nobody_looks_at_stays_current(
+async def test_unread_view_stays_current_after_more_changes_than_the_watch_buffers(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """More changes than a stream buffers, then a look: who left is not shown, nor is anything that
-    is still to be waited for."""
     monkeypatch.setattr(watches, "BUFFER_CHANGES_MAX", 10)
     async with (
         client_of(cluster) as one,
@@ -80,8 +77,7 @@ async def test_a_view_that_nobody_looks_at_stays_current(
 
 
 @in_virtual_time
-async def test_leaving_a_view_lets_go_of_who_waits_for_it(cluster: MemoryCluster) -> None:
-    """Nothing will change there any more."""
+async def test_closing_a_view_fails_a_pending_wait_changed(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         async with Group(client, "/g").view() as view:
             waiting = asyncio.ensure_future(view.wait_changed())
@@ -91,8 +87,10 @@ async def test_leaving_a_view_lets_go_of_who_waits_for_it(cluster: MemoryCluster
 
 
 @in_virtual_time
-async def test_closing_cancels_nobody_else(cluster: MemoryCluster) -> None:
-    """Who waits in an outage hears of the client's end as an error, or is done with it."""
+async def test_close_during_an_outage_fails_a_pending_join_and_completes_a_leave(
+    cluster: MemoryCluster,
+) -> None:
+    """Neither caller gets a CancelledError."""
     client = client_of(cluster)
     await client.start()
     member = await Group(client, "/g").join("a")
@@ -123,7 +121,7 @@ async def test_membership_is_renewed_after_an_expiry(cluster: MemoryCluster) -> 
 
 
 @in_virtual_time
-async def test_taken_name_is_refused_or_waited_for(cluster: MemoryCluster) -> None:
+async def test_join_with_a_name_in_use_raises_or_waits_if_requested(cluster: MemoryCluster) -> None:
     """A restarted process can wait for its predecessor's session to end."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         await Group(one, "/g").join("a", b"old")
@@ -142,8 +140,7 @@ async def test_taken_name_is_refused_or_waited_for(cluster: MemoryCluster) -> No
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_cancelled_join_leaves_nothing_behind() -> None:
-    """Whenever joining is cancelled, the group is empty in the end."""
+async def test_join_that_is_cancelled_at_any_point_leaves_no_znode() -> None:
     for turns in range(30):
         cluster = MemoryCluster()
         async with client_of(cluster) as client:
@@ -162,8 +159,9 @@ async def test_cancelled_join_leaves_nothing_behind() -> None:
 
 
 @in_virtual_time
-async def test_leaving_spares_a_namesake(cluster: MemoryCluster) -> None:
-    """A member whose node another has replaced does not delete the other's node."""
+async def test_leave_does_not_delete_another_members_znode_with_the_same_name(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         member = await Group(one, "/g").join("a")
         await two.delete("/g/a")
@@ -174,8 +172,10 @@ async def test_leaving_spares_a_namesake(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_update_spares_a_namesake(cluster: MemoryCluster) -> None:
-    """What a member says after its name went to another is kept until it joins again."""
+async def test_update_does_not_overwrite_another_members_znode_with_the_same_name(
+    cluster: MemoryCluster,
+) -> None:
+    """The new data is kept, and is written when the member rejoins."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         old = await Group(one, "/g").join("a", b"old")
         joining = asyncio.ensure_future(Group(two, "/g").join("a", b"new", wait=True))
@@ -193,7 +193,7 @@ async def test_update_spares_a_namesake(cluster: MemoryCluster) -> None:
 @pytest.mark.slow
 @in_virtual_time
 async def test_update_while_a_member_joins_again_is_not_lost() -> None:
-    """Whenever it comes: before, during or after the create that carries the old data."""
+    """The update runs before, during or after the create request that carries the old data."""
     for turns in range(30):
         cluster = MemoryCluster()
         async with client_of(cluster) as client:
@@ -208,10 +208,9 @@ async def test_update_while_a_member_joins_again_is_not_lost() -> None:
 
 
 @in_virtual_time
-async def test_member_refused_once_joins_all_the_same(
+async def test_rejoin_is_retried_after_a_full_disk_or_a_deleted_group(
     cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A full disk, or a group that was deleted, is told and outlasted."""
     async with client_of(cluster) as client:
         member = await Group(client, "/g").join("a")
         cluster.refusals(rq.Create).append(NoSpaceError("the disk is full"))
@@ -230,8 +229,9 @@ async def test_member_refused_once_joins_all_the_same(
 
 @in_virtual_time
 @pytest.mark.parametrize("is_cancelled", [True, False])
-async def test_leaving_during_an_outage_goes_on_in_the_background(is_cancelled: bool) -> None:
-    """The caller waits no longer than it wants; the member goes once the service is back."""
+async def test_leave_that_times_out_in_an_outage_completes_in_the_background(
+    is_cancelled: bool,
+) -> None:
     cluster = MemoryCluster()
     async with client_of(cluster) as client:
         member = await Group(client, "/g").join("a")
@@ -252,8 +252,10 @@ async def test_leaving_during_an_outage_goes_on_in_the_background(is_cancelled: 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @in_virtual_time
-async def test_every_follower_of_a_view_ends_with_its_members(cluster, seed):
-    """A read of ``members``, or another task's wait, took the change away from a busy follower."""
+async def test_every_task_that_calls_wait_changed_sees_the_latest_members(cluster, seed):
+    """Neither a read of ``members`` nor another task's wait may consume the change that a busy task
+    has yet to see.
+    """
     dice, routes, announced = random.Random(seed), {}, []
 
     async def follow(name, *, reads):
@@ -285,7 +287,7 @@ async def test_every_follower_of_a_view_ends_with_its_members(cluster, seed):
 
 @in_virtual_time
 async def test_wait_changed_returns_each_change_once(cluster):
-    """That holds after a read in the same task, and if each call has a task of its own."""
+    """This holds after a read of ``members``, and if each call runs in a new task."""
     async with client_of(cluster) as client, Group(client, "/g").view() as view:
         member = await Group(client, "/g").join("a")
         assert view.members == await view.wait_changed(1) == {"a": b""}
@@ -297,7 +299,6 @@ async def test_wait_changed_returns_each_change_once(cluster):
 
 @in_virtual_time
 async def test_a_member_that_cannot_read_its_znode_cannot_update_but_can_leave(cluster) -> None:
-    """update() dropped the data silently, and leave() left the znode."""
     cluster.create("/g")
     async with client_of(cluster) as client:
         member = await Group(client, "/g", acl=[Acl(ALL - READ, "world", "anyone")]).join("a", b"1")
@@ -312,7 +313,7 @@ async def test_a_member_that_cannot_read_its_znode_cannot_update_but_can_leave(c
 
 @in_virtual_time
 async def test_a_refused_leave_is_logged(cluster, caplog) -> None:
-    """The others went on seeing the member, and nothing said why."""
+    """The warning explains why other clients still see the member."""
     async with client_of(cluster) as client:
         member = await Group(client, "/g").join("a")
         await member.update(b"2")

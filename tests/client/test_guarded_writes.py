@@ -19,7 +19,7 @@ def cut_off(cluster):
 
 
 def write(client, hold):
-    """A guarded write that has no time limit of its own."""
+    """Commit a guarded write without a timeout."""
     return client.transaction().add(hold.guard()).put("/data", b"").commit(math.inf)
 
 
@@ -28,8 +28,8 @@ def write(client, hold):
 @pytest.mark.parametrize("chroot", ["", "/app"])
 @pytest.mark.parametrize("is_sent", [False, True])
 @fast_in_virtual_time
-async def test_the_wait_ends_with_the_hold(cluster, chroot, is_sent):
-    """The leader's work stayed in the write until the request timed out."""
+async def test_pending_guarded_write_fails_when_the_lock_is_lost(cluster, chroot, is_sent):
+    """Otherwise a former leader would block in the write until the request timed out."""
     async with client_of(cluster) as client:
         await client.create("/app")
     async with client_of(cluster, chroot=chroot) as client, Lock(client, "/r") as hold:
@@ -50,8 +50,10 @@ async def test_the_wait_ends_with_the_hold(cluster, chroot, is_sent):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_a_write_after_the_loss(cluster):
-    """It fails at once in an outage, and is not sent later. A server's answer is still awaited."""
+async def test_guarded_write_fails_after_the_lock_was_lost(cluster):
+    """During an outage it fails at once and is never sent. While connected, the server
+    rejects it.
+    """
     async with client_of(cluster) as client, Lock(client, "/r") as hold:
         cut_off(cluster)
         await hold.wait_lost()
@@ -60,7 +62,7 @@ async def test_a_write_after_the_loss(cluster):
             await asyncio.wait_for(write(client, hold), 0.1)
         cluster.down.clear()
         await unguarded
-        await Lock(client, "/r").acquire(timeout_s=60)  # The release has not been given up.
+        await Lock(client, "/r").acquire(timeout_s=60)  # The old hold is still released.
         with pytest.raises(errors.TransactionError):
             await write(client, hold)
         assert await client.exists("/data") is None
@@ -68,8 +70,7 @@ async def test_a_write_after_the_loss(cluster):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_a_short_outage_fails_no_write(cluster):
-    """The hold outlasts it."""
+async def test_guarded_write_succeeds_after_a_short_outage(cluster):
     async with client_of(cluster) as client, Lock(client, "/r") as hold:
         cut_off(cluster)
         asyncio.get_running_loop().call_later(1, cluster.down.clear)
@@ -79,8 +80,7 @@ async def test_a_short_outage_fails_no_write(cluster):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_an_acknowledgement_is_a_guarded_write(cluster):
-    """It has the job's guard."""
+async def test_pending_job_ack_fails_when_the_claim_is_lost(cluster):
     async with client_of(cluster) as client:
         await WorkQueue(client, "/q").put(b"")
         job = await WorkQueue(client, "/q").get()

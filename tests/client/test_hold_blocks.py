@@ -32,8 +32,7 @@ def blocking(cluster):
 @pytest.mark.parametrize("kind", LOCKS)
 @pytest.mark.parametrize("timeout_s", [0, 30])
 @fast_in_virtual_time
-async def test_asyncio_block_with_a_timeout(cluster, kind, timeout_s):
-    """A busy lock raises, and the end of the block releases."""
+async def test_hold_from_acquire_with_a_timeout_works_in_async_with(cluster, kind, timeout_s):
     make, *arguments = LOCKS[kind]
     async with client_of(cluster) as client:
         lock = make(client, *arguments)
@@ -47,8 +46,8 @@ async def test_asyncio_block_with_a_timeout(cluster, kind, timeout_s):
 @on_both_lock_paths
 @pytest.mark.parametrize("kind", LOCKS)
 @fast_in_virtual_time
-async def test_asyncio_block_without_await(cluster, kind):
-    """The statement raised a TypeError about coroutines. The call still is one."""
+async def test_acquire_works_in_async_with_without_await(cluster, kind):
+    """``acquire`` is still a coroutine function, so it also works with ``create_task``."""
     make, *arguments = LOCKS[kind]
     async with client_of(cluster) as client:
         lock = make(client, *arguments)
@@ -60,8 +59,9 @@ async def test_asyncio_block_without_await(cluster, kind):
 
 @pytest.mark.parametrize("kind", LOCKS)
 @pytest.mark.parametrize("timeout_s", [0, 30])
-def test_blocking_block_with_a_timeout(blocking, kind, timeout_s):
-    """The statement raised TypeError and kept the lock."""
+def test_hold_from_blocking_acquire_with_a_timeout_works_in_a_with_statement(
+    blocking, kind, timeout_s
+):
     lock = getattr(blocking, kind)(*LOCKS[kind][1:])
     with lock.acquire(timeout_s=timeout_s) as hold:
         assert hold.is_held
@@ -73,8 +73,8 @@ def test_blocking_block_with_a_timeout(blocking, kind, timeout_s):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_plain_with_gives_an_asyncio_hold_back(cluster):
-    """The program has no other reference to the hold."""
+async def test_plain_with_on_an_asyncio_hold_raises_and_releases_the_lock(cluster):
+    """The program has no other reference to the hold, so it could not release the lock itself."""
     async with client_of(cluster) as client:
         lock = Lock(client, "/l")
         with pytest.raises(MisuseError, match="needs `async with`"), await lock.acquire():
@@ -84,8 +84,8 @@ async def test_plain_with_gives_an_asyncio_hold_back(cluster):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_a_call_in_the_wrong_statement_says_what_to_write(cluster):
-    """Both raised a TypeError about protocols. Neither takes the lock."""
+async def test_acquire_in_the_wrong_with_statement_raises_an_error_with_advice(cluster):
+    """The lock is not acquired."""
     async with client_of(cluster) as client:
         lock = Lock(client, "/l")
         with pytest.raises(MisuseError, match=r"acquire\(\) needs `async with`"), lock.acquire():
@@ -99,16 +99,18 @@ async def test_a_call_in_the_wrong_statement_says_what_to_write(cluster):
 @on_both_lock_paths
 @pytest.mark.parametrize("method", ["acquire", "acquire_nowait"])
 @fast_in_virtual_time
-async def test_a_helper_that_awaits_only_coroutines_acquires(cluster, method):
-    """It took the call for a true result, so its caller worked without the lock."""
+async def test_result_of_acquire_passes_inspect_iscoroutine(cluster, method):
+    """Otherwise a helper that awaits only coroutines would return a truthy object, and its caller
+    would run without the lock.
+    """
     async with client_of(cluster) as client:
         result = getattr(Lock(client, "/l"), method)()
         hold = await result if inspect.iscoroutine(result) else result
         assert hold.is_held
 
 
-async def test_async_with_gives_a_blocking_hold_back(blocking):
-    """The program has no other reference to the hold."""
+async def test_async_with_on_a_blocking_hold_raises_and_releases_the_lock(blocking):
+    """The program has no other reference to the hold, so it could not release the lock itself."""
     lock = blocking.lock("/l")
     with pytest.raises(MisuseError, match="needs a plain `with`"):
         async with lock.acquire():
@@ -118,8 +120,8 @@ async def test_async_with_gives_a_blocking_hold_back(blocking):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_is_leader(cluster):
-    """It follows a win, a loss and a resignation, and belongs to the object."""
+async def test_is_leader_reflects_winning_losing_and_resigning(cluster):
+    """Two election objects on the same client have separate values."""
     async with client_of(cluster) as client:
         first, second = (LeaderElection(client, "/e", name) for name in "ab")
         assert not first.is_leader
@@ -135,8 +137,8 @@ async def test_is_leader(cluster):
         assert not second.is_leader
 
 
-def test_blocking_is_leader(blocking):
-    """It can still be read once the client is closed."""
+def test_blocking_is_leader_is_true_only_while_leading(blocking):
+    """The property can still be read after the client is closed."""
     election, seen = blocking.election("/e", "me"), []
     election.run(lambda _: seen.append(election.is_leader))
     assert (seen, election.is_leader) == ([True], False)

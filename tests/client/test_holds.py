@@ -1,4 +1,4 @@
-"""The promise of a hold: nobody believes to hold while another does, whatever the network does."""
+"""``is_held`` is never true for two clients at once, under any network fault."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ OUTAGES = st.lists(
 
 
 class Contender:
-    """A client that takes the lock again and again, on a network of its own."""
+    """A client that acquires the lock repeatedly, with separately injected network faults."""
 
     def __init__(self, cluster: MemoryCluster) -> None:
         self._cluster = cluster
@@ -53,7 +53,7 @@ class Contender:
         )
 
     async def dial(self, host: Host, link: Link) -> None:
-        """Through this contender's faults."""
+        """Connect, subject to this contender's current faults."""
         if self.is_refused:
             raise ConnectionRefusedError
         await self._cluster.dial(host, link)
@@ -76,7 +76,7 @@ class Contender:
                 connection.reset()
 
     async def work(self) -> None:
-        """Hold for long, or as long as it lasts; then again."""
+        """Repeatedly acquire the lock and hold it for two session timeouts or until it is lost."""
         lock = Lock(self.client, "/x")
         while True:
             async with lock as self.hold:
@@ -104,12 +104,10 @@ def _expire_without_grace(cluster: MemoryCluster, now_s: float) -> None:
 @settings(max_examples=40)
 @given(st.sampled_from(LOCK_LEVELS), OUTAGES)
 @fast_in_virtual_time
-async def test_no_two_clients_believe_to_hold(
+async def test_at_most_one_client_holds_the_lock_under_random_network_faults(
     feature_level: int, plan: list[tuple[int, str, float, float]]
 ) -> None:
-    """Sessions end after their timeout of silence, clients are cut off in one direction or both:
-    at every moment at most one of them answers True, tokens only grow, and in the end the lock is
-    taken again."""
+    """Tokens only increase, and the lock is acquired again after the faults have ended."""
     cluster = MemoryCluster(feature_level)
     contenders = [Contender(cluster) for _ in range(CLIENTS)]
     loop = asyncio.get_running_loop()
@@ -140,7 +138,7 @@ async def test_no_two_clients_believe_to_hold(
 
 
 class Machine:
-    """A clock that also counts sleep, which the loop's timers do not notice."""
+    """A machine whose boot clock counts suspended time, which the loop's timers do not."""
 
     def __init__(self) -> None:
         self._slept_ms = 0
@@ -150,7 +148,7 @@ class Machine:
         return now_ms() + self._slept_ms
 
     def sleep(self, seconds: int) -> None:
-        """Be suspended, and wake at once in the loop's time."""
+        """Simulate a suspend: advance the boot clock, but not the loop's time."""
         self._slept_ms += seconds * 1_000
 
     def client_of(self, cluster: MemoryCluster) -> Client:
@@ -162,8 +160,10 @@ class Machine:
 
 @on_both_lock_paths
 @in_virtual_time
-async def test_holder_that_slept_learns_of_its_loss_on_waking(cluster: MemoryCluster) -> None:
-    """A leader whose laptop was closed would otherwise work on beside the next one."""
+async def test_holder_detects_the_lost_lock_promptly_after_a_system_suspend(
+    cluster: MemoryCluster,
+) -> None:
+    """Otherwise a leader whose laptop was closed would keep working alongside the next leader."""
     machine = Machine()
     async with machine.client_of(cluster) as client:
         hold = await Lock(client, "/x").acquire()
@@ -177,8 +177,7 @@ async def test_holder_that_slept_learns_of_its_loss_on_waking(cluster: MemoryClu
 
 
 @in_virtual_time
-async def test_sleep_counts_towards_a_request_s_time(cluster: MemoryCluster) -> None:
-    """A caller would otherwise wait for its whole time again after waking."""
+async def test_system_suspend_counts_towards_the_request_timeout(cluster: MemoryCluster) -> None:
     machine = Machine()
     async with machine.client_of(cluster) as client:
         cluster.down = HOSTS

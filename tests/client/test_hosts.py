@@ -34,14 +34,14 @@ HOSTS = (Host("a", 1), Host("b", 2), Host("c", 3))
         ("[::1]:7,[fe80::1]", [("::1", 7), ("fe80::1", 2181)], ""),
     ],
 )
-def test_connect_strings(text: str, hosts: list[tuple[str, int]], chroot: str) -> None:
-    """Hosts with optional ports, IPv6 in brackets, an optional chroot."""
+def test_valid_connect_strings_are_parsed_into_hosts_and_a_chroot(
+    text: str, hosts: list[tuple[str, int]], chroot: str
+) -> None:
     assert parse_connect_string(text) == (tuple(Host(*host) for host in hosts), chroot)
 
 
 @pytest.mark.parametrize("text", ["", "h:", "h:0", "h:65536", "h:x", ":1", "a,,b", "[::1]:", "::1"])
-def test_bad_connect_strings(text: str) -> None:
-    """The error quotes the part that is wrong."""
+def test_malformed_hosts_are_rejected(text: str) -> None:
     with pytest.raises(MisuseError, match="is not a host"):
         parse_connect_string(text)
 
@@ -54,14 +54,12 @@ def test_bad_connect_strings(text: str) -> None:
         ("zk://user:secret@h:1", "^a host cannot contain credentials"),
     ],
 )
-def test_ambiguous_connect_strings(text: str, cause: str) -> None:
-    """The error names the cause."""
+def test_conflicting_chroots_http_urls_and_credentials_are_rejected(text: str, cause: str) -> None:
     with pytest.raises(MisuseError, match=cause):
         parse_connect_string(text)
 
 
-def test_bad_chroot() -> None:
-    """A chroot must be a path that the tree can hold."""
+def test_chroot_must_be_a_valid_path() -> None:
     with pytest.raises(BadArgumentsError):
         parse_connect_string("h:1/a//b")
 
@@ -71,8 +69,7 @@ def test_hosts_are_printed_as_they_are_written() -> None:
     assert [str(host) for host in (Host("h", 1), Host("::1", 2))] == ["h:1", "[::1]:2"]
 
 
-def test_failures_move_on_at_once_and_pause_after_a_round() -> None:
-    """Each host is tried once without a pause, then the pause grows round by round."""
+def test_next_host_is_tried_at_once_with_a_growing_pause_after_each_round() -> None:
     rotation = Rotation(HOSTS, first=1)
     tried = []
     for _ in range(7):
@@ -83,8 +80,7 @@ def test_failures_move_on_at_once_and_pause_after_a_round() -> None:
     assert tried == [("b", 0), ("c", 0), ("a", 0), ("b", 20), ("c", 0), ("a", 0), ("b", 40)]
 
 
-def test_lost_host_comes_last() -> None:
-    """After a connection that worked, the next dial goes elsewhere, at once."""
+def test_next_host_is_tried_at_once_after_a_working_connection_is_lost() -> None:
     rotation = Rotation(HOSTS, first=0)
     for _ in range(4):
         rotation.next_host(0.0)
@@ -97,7 +93,7 @@ def test_lost_host_comes_last() -> None:
 
 
 def test_single_host_is_redialled_at_once_after_a_loss() -> None:
-    """One host: a lost connection is redialled without a pause, failures pause."""
+    """A pause follows only a failed connection attempt."""
     rotation = Rotation(HOSTS[:1], first=5)
     assert rotation.next_host(0.0)[1] == 0
     rotation.succeeded()
@@ -107,22 +103,21 @@ def test_single_host_is_redialled_at_once_after_a_loss() -> None:
 
 
 @given(st.integers(1, 10_000), st.floats(0, 1, exclude_max=True))
-def test_back_off_is_bounded_and_spread(attempt: int, spread: float) -> None:
-    """Between half the full pause and the full pause, never above the maximum."""
+def test_jittered_backoff_is_between_half_and_all_of_the_full_delay(
+    attempt: int, spread: float
+) -> None:
     full = backoff_ms(attempt, 0.0)
 
     assert full // 2 <= backoff_ms(attempt, spread) <= full <= BACKOFF_MS_MAX
 
 
-def test_back_off_doubles() -> None:
-    """20, 40, 80 … 1,000 milliseconds."""
+def test_backoff_doubles_up_to_the_maximum() -> None:
     pauses = [backoff_ms(attempt, 0.0) for attempt in range(1, 9)]
 
     assert pauses == [20, 40, 80, 160, 320, 640, 1_000, 1_000]
 
 
-async def test_connect_reads_coord_hosts(coord_cluster, monkeypatch):
-    """Both clients use the variable, with its chroot. An argument takes precedence."""
+async def test_connect_uses_coord_hosts_unless_hosts_are_passed(coord_cluster, monkeypatch):
     monkeypatch.setenv("COORD_HOSTS", f"{coord_cluster.hosts}/app")
     async with connect(coord_cluster.hosts) as given, connect() as client:
         await given.put("/app/a", b"1", make_parents=True)
@@ -132,8 +127,8 @@ async def test_connect_reads_coord_hosts(coord_cluster, monkeypatch):
 
 
 @pytest.mark.parametrize("unset", [True, False])
-async def test_connect_has_the_default_of_the_commands(monkeypatch, unset):
-    """An empty variable counts as unset. The dialer is replaced, so nothing is contacted."""
+async def test_connect_uses_the_same_default_hosts_as_the_cli(monkeypatch, unset):
+    """An empty COORD_HOSTS counts as unset. The dialer is replaced, so nothing is contacted."""
     dialled = []
 
     async def refuse(host, _link):
@@ -150,7 +145,7 @@ async def test_connect_has_the_default_of_the_commands(monkeypatch, unset):
 
 
 @pytest.mark.parametrize("hosts", ["h:port", "h:1/a//b"])
-def test_invalid_coord_hosts_is_named(monkeypatch, hosts):
+def test_error_for_invalid_coord_hosts_names_the_variable(monkeypatch, hosts):
     """The program's source does not show where the value came from."""
     monkeypatch.setenv("COORD_HOSTS", hosts)
     with pytest.raises(MisuseError, match="COORD_HOSTS is invalid"):

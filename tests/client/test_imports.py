@@ -1,4 +1,4 @@
-"""The client loads its parts on first use. Each test needs a new interpreter to see that."""
+"""The client imports its submodules lazily. Each test needs a new interpreter to check that."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def run(program, hosts=""):
     ],
     ids=["get", "cache", "lock", "tls", "coord get"],
 )
-def test_a_program_loads_only_the_parts_that_it_uses(cluster, program, parts):
+def test_a_program_imports_only_the_submodules_that_it_uses(cluster, program, parts):
     assert PARTS & set(run(LIST_MODULES + program, cluster.hosts).split()) == parts
 
 
@@ -82,7 +82,7 @@ assert hints["return"] is SyncLock is pickle.loads(pickle.dumps(SyncLock))
 """)
 
 
-def test_a_mock_does_not_outlast_its_patch():
+def test_lazy_export_does_not_cache_a_mock_after_the_patch_ends():
     run("""
 from unittest import mock
 import coord_client
@@ -94,7 +94,7 @@ assert coord_client.Lock is coord_client.recipes.Lock
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
-def test_a_child_can_use_what_another_thread_was_loading_at_the_fork():
+def test_forked_child_can_use_a_module_that_another_thread_was_importing():
     run("""
 import os, signal, sys, threading
 from coord_client import sync
@@ -119,8 +119,10 @@ else:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
-def test_a_fork_proceeds_quietly_if_an_import_waits_for_it():
-    """The hooks after the fork then run without the lock, as they always do under uWSGI."""
+def test_fork_does_not_deadlock_with_an_import_that_waits_for_the_fork():
+    """The after-fork hooks then run without holding the client's import lock, as they always do
+    under uWSGI.
+    """
     run("""
 import os, sys, threading
 from coord_client import sync

@@ -27,7 +27,9 @@ async def client(coord_cluster):
 
 
 async def test_last_good_value_is_kept(client, tmp_path):
-    """Bad syntax, a wrong field and a deletion are reported, and none reaches the file."""
+    """Bad syntax, a wrong field and a deletion are reported as errors and do not change the saved
+    file.
+    """
     file = tmp_path / "new" / "limits"
     config = LiveConfig(client, "/c", convert=lambda d: Limits(**d), default=Limits(0), file=file)
     seen, failures = [], []
@@ -50,8 +52,7 @@ async def test_last_good_value_is_kept(client, tmp_path):
     assert sys.platform == "win32" or file.stat().st_mode & 0o777 == 0o600
 
 
-async def test_default_and_recovery_are_logged(client, caplog):
-    """The log said neither that the default was in use nor that a bad value had been corrected."""
+async def test_use_of_the_default_and_recovery_from_a_bad_value_are_logged(client, caplog):
     caplog.set_level("INFO", "coord_client")
     async with LiveConfig(client, "/c", default={}) as config:
         await config.wait_for()
@@ -68,8 +69,10 @@ async def test_default_and_recovery_are_logged(client, caplog):
     assert corrected.endswith(f"now has a good value, of revision {config.revision}")
 
 
-async def test_znode_that_is_created_unreadable(client, monkeypatch):
-    """No watch reports it, so the default stayed in use without a sign, even after a repair."""
+async def test_unreadable_new_znode_is_reported_and_loads_once_its_acl_is_fixed(
+    client, monkeypatch
+):
+    """No watch event reports such a znode, so the live config has to poll for it."""
     monkeypatch.setattr(config_module, "_RECHECK_S", 0.01)
     async with LiveConfig(client, "/c", default=0) as config:
         await config.wait_loaded()
@@ -80,8 +83,8 @@ async def test_znode_that_is_created_unreadable(client, monkeypatch):
         assert await config.wait_loaded() == 1
 
 
-async def test_formats_and_encodings(client):
-    """Values may come from files that were saved on Windows. An empty one is rejected."""
+async def test_json_and_toml_are_decoded_from_utf8_and_utf16(client):
+    """Values may come from files that were saved on Windows. An empty value is rejected."""
     for decode, text in (("json", '{"a": "é"}\r\n'), ("toml", 'a = "é"\r\n')):
         for encoding in ("utf-8", "utf-8-sig", "utf-16"):
             await client.put("/c", text.encode(encoding))
@@ -93,7 +96,6 @@ async def test_formats_and_encodings(client):
 
 @pytest.mark.slow
 async def test_start_without_a_value_fails_and_can_be_retried(client):
-    """The error names the cause."""
     config = LiveConfig(client, "/c", int)
     with pytest.raises(errors.NoNodeError, match="pass default="):
         await config.start(1)
@@ -107,7 +109,9 @@ async def test_start_without_a_value_fails_and_can_be_retried(client):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("saved", "first"), [(b"1", (1, "file")), (b"{", (0, "default"))])
-def test_start_while_the_cluster_is_down(coord_cluster, tmp_path, saved, first):
+def test_start_uses_the_saved_file_or_the_default_while_the_cluster_is_down(
+    coord_cluster, tmp_path, saved, first
+):
     """The cluster's value replaces the fallback once the client connects."""
     file = tmp_path / "saved"
     file.write_bytes(saved)
@@ -127,7 +131,7 @@ def test_start_while_the_cluster_is_down(coord_cluster, tmp_path, saved, first):
 
 
 async def test_concurrent_updates_are_not_lost(client):
-    """They also race to create the znode."""
+    """The updates also race to create the znode."""
     updates = (client.update("/a/n", lambda d: d + b"x", default=b"") for _ in range(12))
     assert sorted(len(node.data) for node in await asyncio.gather(*updates)) == [*range(1, 13)]
 
@@ -146,9 +150,7 @@ def test_update_detects_a_recreated_znode(coord_cluster):
         assert client.update("/n", recreate).data == b"new!"
 
 
-async def test_update_errors(client):
-    """Only conflicts are retried, and only until the timeout."""
-
+async def test_update_retries_only_conflicts_and_only_until_the_timeout(client):
     async def conflict(data):
         await client.set("/n", data)
         return b"lost"
@@ -178,7 +180,7 @@ async def test_update_errors(client):
         ({}, False),
     ],
 )
-def test_a_model_as_the_default_needs_a_conversion(caplog, options, warns):
-    """The value silently became a dict at the first write."""
+def test_dataclass_default_without_a_conversion_logs_a_warning(caplog, options, warns):
+    """Without a conversion, the value silently becomes a dict at the first write."""
     LiveConfig(connect("127.0.0.1"), "/limits", **options)
     assert ("convert=" in caplog.text) == warns

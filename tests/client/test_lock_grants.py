@@ -1,4 +1,4 @@
-"""Waiters that are granted a lock by the entry that releases it."""
+"""The server grants a lock to the next waiter in the same log entry that releases it."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def queued(client, lock):
     return task
 
 
-async def test_release_and_expiry_grant_in_the_same_revision(cluster, clients):
+async def test_next_waiter_gets_the_lock_in_the_revision_of_the_release_or_expiry(cluster, clients):
     """Contenders of one session are granted the lock one at a time."""
     one, two = clients
     await Lock(one, "/l").acquire()
@@ -53,7 +53,9 @@ async def test_release_and_expiry_grant_in_the_same_revision(cluster, clients):
 
 
 async def test_grant_belongs_to_one_contender_of_a_session(clients):
-    """The next one neither uses nor releases it, even if the holder's contender is deleted."""
+    """Another contender of the same session neither uses nor releases the grant, even if the
+    holder's contender znode is deleted.
+    """
     one, two = clients
     first = await Lock(one, "/l").acquire()
     second, third = [await queued(two, Lock(two, "/l")) for _ in range(2)]
@@ -72,8 +74,9 @@ async def test_grant_belongs_to_one_contender_of_a_session(clients):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fate", ["returns", "cancelled", "expired"])
-async def test_waiter_that_is_cut_off(cluster, clients, fate):
-    """It keeps the grant only if it still wants the lock and its session is open."""
+async def test_partitioned_waiter_keeps_its_grant_unless_it_is_cancelled_or_expires(
+    cluster, clients, fate
+):
     one, two = clients
     hold = await Lock(one, "/l").acquire()
     waiter, last = await queued(two, Lock(two, "/l")), await queued(one, Lock(one, "/l"))
@@ -97,8 +100,8 @@ async def test_waiter_that_is_cut_off(cluster, clients, fate):
         assert (await waiter).token > hold.token
 
 
-async def test_candidate_that_is_cut_off_does_not_lead(cluster, clients):
-    """Others act on the leader's identity."""
+async def test_partitioned_candidate_becomes_leader_only_after_it_reconnects(cluster, clients):
+    """Other clients act on the leader's identity, so it must not name an unreachable candidate."""
     one, two = clients
     election = LeaderElection(one, "/l", "one")
     async with election:
@@ -109,8 +112,7 @@ async def test_candidate_that_is_cut_off_does_not_lead(cluster, clients):
     assert (await waiter).is_held
 
 
-async def test_foreign_contender_stops_the_waiter(clients):
-    """It arrives while the waiter is in the queue."""
+async def test_waiter_fails_if_another_librarys_contender_appears(clients):
     one, two = clients
     async with Lock(one, "/l"):
         waiter = await queued(two, Lock(two, "/l"))
@@ -121,7 +123,9 @@ async def test_foreign_contender_stops_the_waiter(clients):
 
 
 async def test_explicit_acl_is_never_ignored(clients):
-    """The recipe applies it, and the server refuses it with the waiter's mode."""
+    """The lock recipe applies the ACL, and the server rejects an ACL combined with the LOCK_WAITER
+    mode.
+    """
     one, two = clients
     acl = (Acl(ALL, "ip", "127.0.0.1"),)
     async with Lock(one, "/l"):
@@ -131,8 +135,7 @@ async def test_explicit_acl_is_never_ignored(clients):
         await one.submit(Create("/l/c-", b"", acl, LOCK_WAITER, 0), Kind.WRITE)
 
 
-async def test_below_the_feature_level(monkeypatch):
-    """Locks work, and the mode stays out of the log."""
+async def test_locks_work_but_lock_waiter_mode_is_rejected_below_feature_level_3(monkeypatch):
     monkeypatch.setattr("coord.testing.server.FEATURE_LEVEL", 2)
     with Cluster(1) as cluster:
         async with connect(cluster.hosts) as client:

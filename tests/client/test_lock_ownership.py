@@ -15,7 +15,7 @@ from tests.support.client.virtual import fast_in_virtual_time, now_ms
 
 @fast_in_virtual_time
 async def test_a_lock_is_released_if_its_successor_leaves_during_the_handover(cluster):
-    """The hold has already ended, so its owner would never release the znode."""
+    """The hold has already ended, so the former holder would otherwise never delete its znode."""
     async with client_of(cluster) as holder, client_of(cluster) as successor:
         hold = await Lock(holder, "/lock").acquire()
         waiting = asyncio.create_task(Lock(successor, "/lock", data=b"next").acquire())
@@ -32,7 +32,7 @@ async def test_a_lock_is_released_if_its_successor_leaves_during_the_handover(cl
 
 @pytest.mark.parametrize("change", ["none", "deleted", "replaced"])
 @fast_in_virtual_time
-async def test_a_holder_checks_its_znode_when_the_changes_it_missed_are_compacted(cluster, change):
+async def test_holder_rechecks_its_znode_after_missed_changes_were_compacted(cluster, change):
     async with client_of(cluster) as client:
         hold = await Lock(client, "/lock").acquire()
         await until(lambda: hold.path in cluster.watched)
@@ -50,7 +50,7 @@ async def test_a_holder_checks_its_znode_when_the_changes_it_missed_are_compacte
 
 
 @fast_in_virtual_time
-async def test_a_waiter_does_not_use_or_delete_a_contender_of_its_name_in_a_replaced_cluster():
+async def test_waiter_does_not_adopt_a_contender_with_its_name_in_a_replaced_cluster():
     """Both clusters have the same history, so the contenders even have the same czxid."""
     old, new = MemoryCluster(), MemoryCluster(cluster_id=b"n" * 16, seed=8)
 

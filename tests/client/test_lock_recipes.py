@@ -56,13 +56,15 @@ async def queued(client, path, lock):
 
 
 async def assert_waiting(client, *tasks):
-    """The tasks outlast the round trips in which a wrong grant would arrive."""
+    """Assert that the tasks are still pending after enough round trips for a wrong grant
+    to arrive.
+    """
     for _ in range(5):
         await client.sync()
     assert not any(task.done() for task in tasks)
 
 
-async def test_a_free_lock_takes_one_request_and_its_release_one(client, monkeypatch):
+async def test_uncontended_acquire_and_release_take_one_request_each(client, monkeypatch):
     """No read or watch is sent, even through a new Lock object."""
     await (await Lock(client, "/a").acquire()).release()
     sent, submit = [], Session.submit
@@ -77,8 +79,10 @@ async def test_a_free_lock_takes_one_request_and_its_release_one(client, monkeyp
     assert sent == [rq.Multi, rq.Multi]
 
 
-def test_a_blocking_free_lock_takes_two_requests_and_two_thread_calls(coord_cluster, monkeypatch):
-    """Creating the lock object adds none."""
+def test_blocking_acquire_and_release_take_one_request_and_thread_switch_each(
+    coord_cluster, monkeypatch
+):
+    """Creating a new lock object costs neither a request nor a thread switch."""
     monkeypatch.setattr("coord_client.recipes.hold.WATCH_AFTER_S", 60)
     steps, send, switch = [], Session.submit, Background.submit
 
@@ -102,7 +106,7 @@ def test_a_blocking_free_lock_takes_two_requests_and_two_thread_calls(coord_clus
             steps.clear()
 
 
-async def test_a_waiter_that_gives_up_lets_nobody_overtake(client):
+async def test_cancelled_waiter_does_not_let_a_later_waiter_skip_the_queue(client):
     """The grant checks every earlier contender, not only the predecessor."""
     hold = await Lock(client, "/a").acquire()
     hold.defer_release()
@@ -118,16 +122,14 @@ async def test_a_waiter_that_gives_up_lets_nobody_overtake(client):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["row-1", "c-row", "row-0000000001", "rows/1/lock"])
 @pytest.mark.parametrize("order", [1, -1])
-async def test_nested_locks_are_independent(client, name, order):
-    """Whichever is taken first, and whatever the inner name looks like."""
+async def test_locks_on_nested_paths_are_independent(client, name, order):
     paths = ["/a", f"/a/{name}"][::order]
     for _ in range(2):
         async with Lock(client, paths[0]), Lock(client, paths[1]):
             assert [await Lock(client, path).acquire_nowait() for path in paths] == [None, None]
 
 
-async def test_names_that_would_block_the_outer_lock_are_refused(client):
-    """Nothing is created."""
+async def test_nested_lock_with_a_name_reserved_by_the_outer_lock_is_rejected(client):
     await (await Lock(client, "/a").acquire()).release()
     for name in ("holder", "holder/x", "c-0000000000"):
         with pytest.raises(ForeignPathError, match="reserved"):
@@ -144,8 +146,8 @@ async def test_a_contender_of_an_unknown_library_is_refused(client):
 
 
 @pytest.mark.slow
-async def test_only_unused_paths_that_nobody_changed_are_deleted(monkeypatch):
-    """A deleted path is created again, and its tokens keep increasing."""
+async def test_cleanup_deletes_only_unused_and_unmodified_lock_paths(monkeypatch):
+    """A deleted path is recreated on the next acquire, and its tokens keep increasing."""
     settings = functools.partial(NodeSettings, reap_interval_ms=100)
     monkeypatch.setattr("coord.testing.server.NodeSettings", settings)
     monkeypatch.setattr("coord.node.core.lock_paths.IDLE_MS", 0)
@@ -180,7 +182,7 @@ async def test_only_unused_paths_that_nobody_changed_are_deleted(monkeypatch):
             assert (await Lock(client, "/l/gone").acquire()).token > held.token
 
 
-async def test_a_step_refused_by_a_closed_client_is_closed(client):
+async def test_spawn_on_a_closed_client_closes_the_rejected_coroutine(client):
     """Otherwise Python warns, at some later garbage collection, that it was never awaited."""
     await client.close()
     step = asyncio.sleep(0)
@@ -210,7 +212,7 @@ async def test_readers_share_and_do_not_overtake_a_writer(client):
 @pytest.mark.slow
 @pytest.mark.parametrize("permits", [2, 10])
 async def test_each_release_of_a_semaphore_admits_one_waiter(client, permits):
-    """With watches on single contenders, and on the list of children."""
+    """The two permit counts cover watches on single contenders and on the list of children."""
     semaphore = Semaphore(client, "/a", permits)
     holds = [await semaphore.acquire() for _ in range(permits)]
     first, second = [await queued(client, "/a", semaphore) for _ in range(2)]
@@ -225,8 +227,7 @@ async def test_each_release_of_a_semaphore_admits_one_waiter(client, permits):
         await Semaphore(client, "/a", 3).acquire()
 
 
-async def test_bad_arguments(client):
-    """They are refused before any request."""
+async def test_semaphore_and_multi_lock_reject_invalid_arguments(client):
     for permits in (0, -1, 1.5, True, "2"):
         with pytest.raises(errors.BadArgumentsError):
             Semaphore(client, "/a", permits)
@@ -235,8 +236,8 @@ async def test_bad_arguments(client):
             MultiLock(client, paths)
 
 
-async def test_a_multi_lock_takes_all_or_none(client, coord_cluster):
-    """After a refusal, a cancellation and a session expiry."""
+async def test_multi_lock_acquires_all_locks_or_none(client, coord_cluster):
+    """The test covers a failed ``acquire_nowait``, a cancellation and a session expiry."""
     both = MultiLock(client, ["/b", "/a", "/b"])
     async with connect(coord_cluster.hosts) as other, Lock(other, "/b"):
         assert await both.acquire_nowait() is None
@@ -254,7 +255,7 @@ async def test_a_multi_lock_takes_all_or_none(client, coord_cluster):
 
 
 async def test_handover_skips_earlier_candidates_which_stay_in_the_election(client):
-    """An unknown name leaves the leader in place."""
+    """A handover to an unknown name fails and leaves the leader in place."""
     a, b, c, d = (LeaderElection(client, "/e", name) for name in "abcd")
     leadership = await a.campaign()
     *skipped, chosen = [await queued(client, "/e", each) for each in (b, c, d)]
@@ -274,7 +275,7 @@ async def test_handover_skips_earlier_candidates_which_stay_in_the_election(clie
     assert await client.children("/e") == []
 
 
-def test_blocking_client(coord_cluster):
+def test_blocking_semaphore_read_write_lock_multi_lock_and_handover(coord_cluster):
     """Each thread releases its own permit of a shared semaphore."""
     with ThreadPoolExecutor(4) as pool, sync.connect(coord_cluster.hosts) as client:
         semaphore, pair = client.semaphore("/s", 2), threading.Barrier(2)

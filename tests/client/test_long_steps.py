@@ -1,4 +1,7 @@
-"""Steps of realistic length, and hung ones, under the default ``stop_timeout_s``."""
+"""Shutdown and handover while work is in a slow or hung step, with the default ``stop_timeout_s``.
+
+A step is an executor call, which cannot be cancelled.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ PARTITIONS = list("abcdef")
 
 
 class Steps(StuckPool):
-    """Work whose steps end with the ``with`` block. Later work takes no step."""
+    """Work whose executor calls run until the ``with`` block ends. Later work only waits."""
 
     def __init__(self):
         super().__init__()
@@ -54,8 +57,8 @@ async def stop(*tasks):
 
 @pytest.mark.parametrize("recipe", RECIPES)
 @fast_in_virtual_time
-async def test_a_cancelled_recipe_ends_with_its_step(cluster, caplog, recipe):
-    """It ended at once, and the program closed the database that the step was using."""
+async def test_cancelled_recipe_waits_for_its_running_executor_call(cluster, caplog, recipe):
+    """Otherwise the program could close a database that the call is still using."""
     async with client_of(cluster) as client:
         with Steps() as steps:
             task = await steps.start(RECIPES[recipe](client))
@@ -75,7 +78,9 @@ async def test_a_cancelled_recipe_ends_with_its_step(cluster, caplog, recipe):
 @pytest.mark.parametrize("recipe", RECIPES)
 @fast_in_virtual_time
 async def test_hung_work_delays_a_shutdown_only_once_and_keeps_its_holds(cluster, recipe):
-    """The program has a signal handler of its own, so only the client's end shows the shutdown."""
+    """If the program installs its own signal handler, the client detects the shutdown only when its
+    ``async with`` block ends.
+    """
 
     async def work(hold):
         steps.holds.append(hold)
@@ -95,7 +100,9 @@ async def test_hung_work_delays_a_shutdown_only_once_and_keeps_its_holds(cluster
 @pytest.mark.parametrize("is_closed", [False, True])
 @pytest.mark.parametrize("recipe", RECIPES)
 @fast_in_virtual_time
-async def test_hung_work_loses_its_hold_if_the_program_goes_on(cluster, recipe, is_closed):
+async def test_hung_work_loses_its_hold_if_the_program_is_not_shutting_down(
+    cluster, recipe, is_closed
+):
     with Steps() as steps:
         async with client_of(cluster) as client, client_of(cluster) as other:
             task = await steps.start(RECIPES[recipe](client))
@@ -109,8 +116,10 @@ async def test_hung_work_loses_its_hold_if_the_program_goes_on(cluster, recipe, 
 
 @pytest.mark.parametrize("step_ms", range(100, 120, 4))
 @fast_in_virtual_time
-async def test_the_session_is_closed_whenever_the_step_ends(cluster, step_ms):
-    """The client's block sometimes ended just before the release, and uvicorn ended the process."""
+async def test_session_is_closed_on_block_exit_however_the_executor_call_is_timed(cluster, step_ms):
+    """If the client's block ended just before the release, uvicorn would end the process with the
+    session still open.
+    """
 
     async def run(work):
         async with Lock(client, "/r") as hold:
@@ -119,7 +128,7 @@ async def test_the_session_is_closed_whenever_the_step_ends(cluster, step_ms):
     async with client_of(cluster) as client:
         await stop(await (steps := Steps()).start(run))
         asyncio.get_running_loop().call_later(step_ms / 1_000, steps.shutdown)
-        with Steps() as other:  # Its end shifts the client's timer against the block's own polling.
+        with Steps() as other:  # Ending it shifts the client's timer relative to the block's poll.
             (task := await other.start(LeaderElection(client, "/e", "me").run)).cancel()
             await asyncio.sleep(0.01)
     assert not cluster.sessions
@@ -127,7 +136,7 @@ async def test_the_session_is_closed_whenever_the_step_ends(cluster, step_ms):
 
 
 @fast_in_virtual_time
-async def test_a_step_that_only_later_code_stops_can_save_its_result(cluster):
+async def test_guarded_write_succeeds_if_hung_work_is_stopped_during_the_clients_exit(cluster):
     async def save():
         with steps:
             await asyncio.sleep(3)
@@ -140,8 +149,8 @@ async def test_a_step_that_only_later_code_stops_can_save_its_result(cluster):
 
 
 @fast_in_virtual_time
-async def test_a_hold_around_a_cancelled_recipe_is_told_to_stop(cluster):
-    """The step may check only that hold."""
+async def test_cancelling_a_nested_recipe_marks_the_outer_hold_as_lost(cluster):
+    """The executor call may check only the outer hold to decide when to stop."""
     outer = []
 
     async def lead(leadership):
@@ -157,7 +166,7 @@ async def test_a_hold_around_a_cancelled_recipe_is_told_to_stop(cluster):
 
 
 @fast_in_virtual_time
-async def test_a_long_step_keeps_its_hold_while_the_program_stops_another_recipe(cluster):
+async def test_long_executor_call_keeps_its_hold_while_another_recipe_is_stopping(cluster):
     async with client_of(cluster) as client, client_of(cluster) as other:
         with Steps() as long:
             with Steps() as short:
@@ -172,8 +181,10 @@ async def test_a_long_step_keeps_its_hold_while_the_program_stops_another_recipe
 @pytest.mark.parametrize("step_s", [29, 31])
 @pytest.mark.parametrize("cause", ["rebalance", "eviction", "job", "max_runtime_s"])
 @fast_in_virtual_time
-async def test_a_successor_waits_for_a_step_unless_it_hangs(cluster, cause, step_s):
-    """Outside a shutdown, a healthy step of over 5 seconds ran beside its successor."""
+async def test_successor_waits_for_a_running_executor_call_for_up_to_30_seconds(
+    cluster, cause, step_s
+):
+    """Otherwise a slow but healthy call would run concurrently with its successor."""
     began = []
 
     async def succeed(hold):
@@ -209,8 +220,10 @@ async def test_a_successor_waits_for_a_step_unless_it_hangs(cluster, cause, step
 
 
 @fast_in_virtual_time
-async def test_each_partition_passes_on_when_its_own_work_has_ended(cluster):
-    """A member stayed in the group until its slowest partition had stopped."""
+async def test_each_partition_is_handed_over_as_soon_as_its_work_has_stopped(cluster):
+    """A member that is leaving must not keep all its partitions until the slowest one has
+    stopped.
+    """
 
     async def work(partition):
         try:
@@ -233,8 +246,8 @@ async def test_each_partition_passes_on_when_its_own_work_has_ended(cluster):
 
 
 @fast_in_virtual_time
-async def test_a_partition_that_returns_waits_for_its_own_earlier_step(cluster):
-    """Once the session had expired, nothing kept a member from running the partition twice."""
+async def test_reacquired_partition_waits_for_its_previous_executor_call(cluster):
+    """After a session expiry, nothing else prevents a member from running the partition twice."""
     async with client_of(cluster) as client, client_of(cluster) as other:
         with Steps() as steps:
             task = await steps.start(Partitioner(client, "/r", PARTITIONS, "old").run)

@@ -70,7 +70,7 @@ async def guard_without_call(client):
 
 
 async def async_callback(_):
-    """Nothing would await this."""
+    """A coroutine function, which the client would never await as a callback."""
 
 
 OTHER_LOOP = MisuseError, "another event loop or thread; connect once in each loop"
@@ -128,8 +128,8 @@ ERRORS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mistake", "kind", "advice"), ERRORS.values(), ids=ERRORS)
-def test_mistake_raises(hosts, mistake, kind, advice):
-    """Several of these used to hang, or to look like an outage."""
+def test_misuse_raises_an_error_with_advice(hosts, mistake, kind, advice):
+    """Without the checks, several of these mistakes would hang or look like an outage."""
 
     async def main():
         async with connect(hosts) as client:
@@ -183,8 +183,7 @@ async def leave_task_running(hosts):
         (leave_task_running, ""),
     ],
 )
-def test_mistake_is_logged(hosts, program, warning, caplog):
-    """A program gets one warning for its mistake, and none without one."""
+def test_misuse_logs_one_warning_and_correct_use_logs_none(hosts, program, warning, caplog):
     gc.collect()
     caplog.clear()
     asyncio.run(program(hosts))
@@ -193,8 +192,7 @@ def test_mistake_is_logged(hosts, program, warning, caplog):
     assert re.fullmatch(warning, "\n".join(logged))
 
 
-def test_forgotten_await(hosts):
-    """Python's own warning appears, because the operations are plain coroutines."""
+def test_missing_await_triggers_pythons_runtime_warning(hosts):
     client = connect(hosts)
     for call in (client.start, client.close, client.transaction().commit, lambda: client.get("/")):
         with pytest.warns(RuntimeWarning, match="was never awaited"):
@@ -202,8 +200,8 @@ def test_forgotten_await(hosts):
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # The ended loop cannot close the socket.
-def test_second_asyncio_run(hosts, caplog):
-    """The client stopped with its loop, and calls failed with "Event loop is closed"."""
+def test_using_a_client_in_a_second_asyncio_run_raises_misuse_error(hosts, caplog):
+    """Without the check, calls would fail with "Event loop is closed"."""
     client = asyncio.run(connect(hosts).start())
     assert "the event loop ended before its client was closed" in caplog.text
     with pytest.raises(MisuseError, match=r"has ended; .* within one asyncio.run\(\)"):
@@ -213,8 +211,7 @@ def test_second_asyncio_run(hosts, caplog):
     gc.collect()
 
 
-def test_one_loop_in_several_runs(hosts):
-    """A client can be created outside its loop, and used between the loop's runs."""
+def test_client_works_across_several_runs_of_one_event_loop(hosts):
     client = connect(hosts)
     with asyncio.Runner() as runner:
         runner.run(client.start())
@@ -226,8 +223,7 @@ def test_one_loop_in_several_runs(hosts):
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-def test_fork(hosts):
-    """A child can start a client that its parent only created, but cannot use a started one."""
+def test_forked_child_can_use_an_inherited_client_only_if_it_was_not_started(hosts):
     created, started = connect(hosts), connect(hosts)
 
     async def child():
@@ -250,7 +246,7 @@ def test_fork(hosts):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["client", "config", "service"])
 async def test_close_in_a_forked_child_does_nothing(hosts, tmp_path, name):
-    """The child waited for a task of its parent's loop, and got RuntimeError or hung."""
+    """Waiting for a task of the parent's event loop would raise RuntimeError or hang."""
     async with (
         connect(hosts) as client,
         Service(client, "web", address="127.0.0.1", port=80) as service,
@@ -271,8 +267,7 @@ async def test_close_in_a_forked_child_does_nothing(hosts, tmp_path, name):
 
 
 @in_virtual_time
-async def test_slow_update_function(cluster):
-    """The error blamed neither the cluster nor the function."""
+async def test_update_timeout_error_reports_that_the_function_was_slow(cluster):
     async with client_of(cluster) as client:
         with pytest.raises(OperationTimeoutError, match=r"function ran for 11 s: .* timeout_s"):
             await client.update("/", lambda data: asyncio.sleep(11, data))

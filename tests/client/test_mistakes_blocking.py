@@ -118,7 +118,7 @@ RAISED = {
         lambda c: _on_this_loop(c, lambda it: NodeCache(it, "/c"), _all_changes),
         "another event loop",
     ),
-    # Another order of set-up.
+    # Calls in the wrong order.
     "cache before the client": (lambda _: sync.connect("h:1").tree_cache("/"), "with connect"),
     "changes of an unstarted cache": (lambda c: list(c.tree_cache("/").changes()), r"start\(\)"),
     "changes of an unstarted view": (lambda c: list(c.catalog().changes()), r"start\(\)"),
@@ -171,8 +171,7 @@ LOGGED = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RAISED)
-def test_mistake_raises(hosts, name):
-    """None of these hangs or does nothing."""
+def test_misuse_raises_an_error_with_advice(hosts, name):
     mistake, advice = RAISED[name]
     with sync.connect(hosts) as client, pytest.raises(MisuseError, match=advice):
         mistake(client)
@@ -180,7 +179,9 @@ def test_mistake_raises(hosts, name):
 
 @pytest.mark.parametrize("name", LOGGED)
 def test_mistake_is_logged_once(hosts, name, caplog, monkeypatch):
-    """These have no caller to raise to, or must keep returning what they did."""
+    """These mistakes cannot raise: there is no caller, or the call must stay backward
+    compatible.
+    """
     monkeypatch.setattr(loop_thread, "_LOOP_BLOCKED_S", 0.01)
     mistake, advice = LOGGED[name]
     with sync.connect(hosts) as client:
@@ -190,8 +191,7 @@ def test_mistake_is_logged_once(hosts, name, caplog, monkeypatch):
     assert len(re.findall(advice, without_source)) == 1
 
 
-async def test_wrong_with_statement(hosts):
-    """The error names the statement to use."""
+async def test_wrong_with_statement_raises_an_error_that_names_the_right_one(hosts):
     with sync.connect(hosts) as client:
         blocking = [client, client.transaction(), client.watch("/c"), client.node_cache("/c")]
         blocking += [client.live_config("/c"), client.catalog()]
@@ -210,14 +210,13 @@ async def test_wrong_with_statement(hosts):
                 pass
 
 
-def test_function_as_health(hosts):
-    """A health check that was not called would count as true."""
+def test_set_health_rejects_a_function(hosts):
+    """A health check that is passed instead of called would count as true."""
     with sync.connect(hosts) as client, pytest.raises(BadArgumentsError, match="healthy"):
         client.service("web", address="a", port=1).set_health(lambda: False)
 
 
-def test_harmless_orders_are_quiet(hosts, caplog):
-    """Set-up before the start, and reading or closing after the end."""
+def test_harmless_calls_before_start_and_after_close_log_no_warning(hosts, caplog):
     with sync.connect(hosts) as client:
         config, stream = client.live_config("/c"), client.watch("/c")
         values = config.changes()

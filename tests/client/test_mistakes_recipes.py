@@ -1,4 +1,4 @@
-"""Each obvious mistake with a recipe works, or gives an error or warning that says what to do."""
+"""Each obvious mistake with a recipe works, or gives an error or a warning with advice."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def blocking_runner(client, name):
 
 
 async def complaints(work, caplog):
-    """What awaiting ``work`` for a minute raises and logs."""
+    """Await ``work`` for up to a minute, and return the text of its error and of the log."""
     try:
         await asyncio.wait_for(work, 60)
     except (MisuseError, TimeoutError) as error:
@@ -133,8 +133,10 @@ async def complaints(work, caplog):
     ],
 )
 @fast_in_virtual_time
-async def test_asyncio_work_of_the_wrong_kind(cluster, caplog, runner, work, advice):
-    """The work cannot run, so the member would hold its grant for nothing."""
+async def test_asyncio_recipes_report_an_unusable_work_function(
+    cluster, caplog, runner, work, advice
+):
+    """Otherwise the member would hold the leadership or partition without doing any work."""
     with contextlib.closing(_coroutine(None)) as called:
         async with client_of(cluster) as client:
             running = ASYNC_RUNNERS[runner](client)(called if work == "called" else work)
@@ -153,8 +155,10 @@ async def test_asyncio_work_of_the_wrong_kind(cluster, caplog, runner, work, adv
         (lambda _a, _b: None, "must take one argument"),
     ],
 )
-def test_blocking_work_of_the_wrong_kind(blocking, runner, work, advice):
-    """Calling it does not run its body, which used to pass for finished work."""
+def test_blocking_recipes_report_an_unusable_work_function(blocking, runner, work, advice):
+    """Calling a coroutine or generator function does not run its body, which would look like
+    finished work.
+    """
     run, stop = blocking_runner(blocking, runner)
     with on_log(advice, stop):
         try:
@@ -183,8 +187,9 @@ async def _fails_while_stopping(_):
     ],
 )
 @fast_in_virtual_time
-async def test_leader_that_ends_badly(cluster, caplog, work, advice):
-    """``run_forever`` says so, and runs until it is cancelled."""
+async def test_run_forever_logs_work_that_returns_or_fails_and_keeps_running(
+    cluster, caplog, work, advice
+):
     async with client_of(cluster) as client:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(LeaderElection(client, "/r", "me").run_forever(work), 5)
@@ -198,8 +203,10 @@ async def test_leader_that_ends_badly(cluster, caplog, work, advice):
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("stop_s", [1, 60])
 @fast_in_virtual_time
-async def test_work_that_swallows_cancellation(cluster, caplog, runner, reason, stop_s):
-    """The grant is kept until the work stops, and a long wait for that is logged."""
+async def test_warning_is_logged_if_work_ignores_cancellation_for_too_long(
+    cluster, caplog, runner, reason, stop_s
+):
+    """The hold is released once the work has stopped."""
     holds = asyncio.Queue()
 
     async def work(hold):
@@ -226,8 +233,10 @@ async def test_work_that_swallows_cancellation(cluster, caplog, runner, reason, 
 @pytest.mark.slow
 @pytest.mark.parametrize("runner", BLOCKING_RUNNERS)
 @pytest.mark.parametrize("blocking", [{"stop_timeout_s": 0.01}], indirect=True)
-def test_blocking_work_that_ignores_the_loss(cluster, blocking, runner):
-    """A thread cannot be cancelled, so the client can only say that it is still running."""
+def test_warning_is_logged_if_blocking_work_continues_after_losing_its_hold(
+    cluster, blocking, runner
+):
+    """A thread cannot be cancelled, so the client can only report that it is still running."""
     run, stop = blocking_runner(blocking, runner)
     warned = threading.Event()
 
@@ -241,8 +250,8 @@ def test_blocking_work_that_ignores_the_loss(cluster, blocking, runner):
 
 
 @pytest.mark.parametrize("runner", ["run", "run_forever", "with"])
-def test_system_exit_releases(blocking, runner):
-    """That is how SIGTERM reaches a blocking leader."""
+def test_system_exit_releases_the_leadership(blocking, runner):
+    """SIGTERM reaches a blocking leader as SystemExit."""
     election = blocking.election("/r", "me")
 
     def work(_):
@@ -280,8 +289,10 @@ CONFLICTS = [
 @on_both_lock_paths
 @pytest.mark.parametrize(("outer", "inner"), CONFLICTS)
 @fast_in_virtual_time
-async def test_task_waits_for_itself(cluster, caplog, outer, inner):
-    """It is warned once, and a try, a timeout and a release by another task keep their results."""
+async def test_task_that_waits_for_a_lock_it_already_holds_gets_one_warning(
+    cluster, caplog, outer, inner
+):
+    """``acquire_nowait``, a timeout and a release by another task still behave as usual."""
     async with client_of(cluster) as client, LOCKS[outer](client) as hold:
         assert await LOCKS[inner](client).acquire_nowait() is None
         assert not caplog.messages
@@ -366,16 +377,17 @@ async def _client_not_started(client, _):
     ],
 )
 @fast_in_virtual_time
-async def test_steps_in_the_wrong_order(cluster, caplog, mistake, advice):
-    """None of these waits or does nothing in silence."""
+async def test_self_deadlocks_and_calls_in_the_wrong_order_are_reported(
+    cluster, caplog, mistake, advice
+):
     async with client_of(cluster) as client, client_of(cluster) as other:
         assert advice in await complaints(mistake(client, other), caplog)
 
 
 @pytest.mark.parametrize("permits", [1, 2])
 @fast_in_virtual_time
-async def test_waiting_for_other_tasks_is_quiet(cluster, caplog, permits):
-    """Neither an earlier hold nor one of several permits makes it a wait for oneself."""
+async def test_waiting_for_another_task_logs_no_self_deadlock_warning(cluster, caplog, permits):
+    """Neither a hold that was already released nor one of several permits causes the warning."""
 
     async def use():
         for _ in range(2):
@@ -398,8 +410,8 @@ async def test_waiting_for_other_tasks_is_quiet(cluster, caplog, permits):
         (lambda c: c.read_write_lock("/r").read, lambda c: c.read_write_lock("/r").write),
     ],
 )
-def test_thread_waits_for_itself(blocking, outer, inner):
-    """It is warned, and gets the lock once another thread has released the first hold."""
+def test_thread_that_waits_for_a_lock_it_already_holds_gets_a_warning(blocking, outer, inner):
+    """It acquires the lock once another thread has released the first hold."""
     with (
         outer(blocking) as hold,
         ThreadPoolExecutor(1) as other,
@@ -410,7 +422,7 @@ def test_thread_waits_for_itself(blocking, outer, inner):
 
 @pytest.mark.slow
 @on_both_lock_paths
-def test_waiting_for_another_thread_is_quiet(blocking, caplog):
+def test_waiting_for_another_thread_logs_no_self_deadlock_warning(blocking, caplog):
     """The threads share a client, but not their holds."""
     with blocking.lock("/r"), ThreadPoolExecutor(1) as other, pytest.raises(OperationTimeoutError):
         other.submit(blocking.lock("/r").acquire, 1.2).result()
@@ -421,8 +433,7 @@ def test_waiting_for_another_thread_is_quiet(blocking, caplog):
 
 
 @fast_in_virtual_time
-async def test_asyncio_recipe_used_like_a_blocking_one(cluster):
-    """The error names the statement or the object to use."""
+async def test_using_an_asyncio_recipe_like_a_blocking_one_raises_with_advice(cluster):
     async with client_of(cluster) as client:
         queue, group = WorkQueue(client, "/q"), Group(client, "/g")
         await queue.put(b"")
@@ -444,8 +455,7 @@ async def test_asyncio_recipe_used_like_a_blocking_one(cluster):
             LeaderElection(client, "/r", b"me")
 
 
-async def test_blocking_recipe_used_like_an_asyncio_one(blocking):
-    """The error names the statement or the object to use."""
+async def test_using_a_blocking_recipe_like_an_asyncio_one_raises_with_advice(blocking):
     queue, group = blocking.work_queue("/q"), blocking.group("/g")
     queue.put(b"")
     election, both = blocking.election("/e", "me"), blocking.read_write_lock("/w")
@@ -467,8 +477,10 @@ async def test_blocking_recipe_used_like_an_asyncio_one(blocking):
 
 
 @fast_in_virtual_time
-async def test_hold_read_on_another_thread(cluster, caplog):
-    """Work in ``asyncio.to_thread`` does that. A loss that it sees first is permanent."""
+async def test_is_held_can_be_read_from_another_thread(cluster, caplog):
+    """Work in ``asyncio.to_thread`` does this. A loss that the thread detects first is
+    permanent.
+    """
     skew_ms = 0
     loop = asyncio.get_running_loop()
     client = Client("n1", dial=cluster.dial, clock_ms=lambda: loop.now_ms() + skew_ms)
@@ -485,8 +497,8 @@ async def test_hold_read_on_another_thread(cluster, caplog):
 
 
 @fast_in_virtual_time
-async def test_call_on_another_loop(cluster):
-    """It is refused before it changes anything, so the right loop can still give back."""
+async def test_recipe_call_from_another_event_loop_raises_and_changes_nothing(cluster):
+    """The correct loop can therefore still release the hold."""
     async with client_of(cluster) as client, Group(client, "/g").view() as view:
         queue = WorkQueue(client, "/q")
         await queue.put(b"")
@@ -502,7 +514,7 @@ async def test_call_on_another_loop(cluster):
 
 @pytest.mark.parametrize("module", [sync_locks, sync_recipes, sync_work])
 def test_help_explains_the_blocking_recipes(module):
-    """``help()`` used to show little more than references to the asyncio classes."""
+    """A docstring that only refers to the asyncio class is of no use in ``help()``."""
     for _, kind in inspect.getmembers(module, inspect.isclass):
         if kind.__module__ == module.__name__:
             public = (member for name, member in vars(kind).items() if not name.startswith("_"))
@@ -511,8 +523,12 @@ def test_help_explains_the_blocking_recipes(module):
 
 
 @pytest.mark.parametrize("is_lost", [True, False])
-def test_request_that_fails_after_a_loss(blocking, caplog, is_lost):
-    """The loss has its own warning. After a release, nothing else would report the error."""
+def test_work_error_is_logged_after_a_release_but_not_after_a_lost_leadership(
+    blocking, caplog, is_lost
+):
+    """A loss is already logged as a warning. After a release, nothing else would report
+    the error.
+    """
     election = blocking.election("/e", "me")
 
     def work(leadership):
@@ -529,7 +545,7 @@ def test_request_that_fails_after_a_loss(blocking, caplog, is_lost):
     assert ("work failed" in caplog.text) != is_lost
 
 
-def test_closing_is_not_a_failure_of_the_leader(cluster, caplog):
+def test_leader_request_that_fails_because_the_client_is_closing_is_not_logged(cluster, caplog):
     """The blocking client refuses requests a moment before its session begins to close."""
     is_closing, has_returned = threading.Event(), threading.Event()
 

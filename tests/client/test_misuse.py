@@ -45,8 +45,8 @@ class _AsyncCallable:
         ("MultiLock", [["/a"]]),
     ],
 )
-def test_asyncio_class_with_blocking_client(client, name, arguments):
-    """Its methods would return coroutines that never run."""
+def test_asyncio_classes_reject_a_blocking_client(client, name, arguments):
+    """Their methods would return coroutines that never run."""
     with pytest.raises(MisuseError, match="needs the asyncio client"):
         getattr(coord_client, name)(client, *arguments)
 
@@ -62,7 +62,7 @@ def test_asyncio_class_with_blocking_client(client, name, arguments):
         (1, "must be a function"),
     ],
 )
-def test_function_that_cannot_run(client, function, message):
+def test_unusable_callbacks_and_work_functions_are_rejected(client, function, message):
     """Otherwise a leader would be elected and do no work."""
     election = client.election("/e", "me")
     calls = [
@@ -89,8 +89,8 @@ def test_function_that_cannot_run(client, function, message):
             call(function)
 
 
-def test_cache_reads(client):
-    """An existing znode is not reported as missing."""
+def test_cache_reads_raise_before_start_and_for_invalid_arguments(client):
+    """Otherwise an existing znode would be reported as missing."""
     stat = client.put("/t/a", b"1", make_parents=True)
     tree, children = client.tree_cache("/t"), client.children_cache("/t")
     for read in (

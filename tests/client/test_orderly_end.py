@@ -1,4 +1,7 @@
-"""Work ends before its hold does. ``test_orderly_end_matrix.py`` checks this on real processes."""
+"""A hold is not released while its work is still running.
+
+``test_orderly_end_matrix.py`` checks this on real processes.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,7 @@ def real_time_client(cluster, stop_timeout_s=HANG_AFTER_S):
 
 
 def blocking_client(cluster, stop_timeout_s=HANG_AFTER_S):
-    """The same as a blocking client."""
+    """Like ``real_time_client``, but blocking."""
     return SyncClient(lambda: real_time_client(cluster, stop_timeout_s))
 
 
@@ -107,8 +110,12 @@ SERVICES = RUNNERS | {
 @pytest.mark.slow
 @pytest.mark.parametrize("call", [asyncio.to_thread, anyio.to_thread.run_sync])
 @pytest.mark.parametrize("runner", RUNNERS)
-async def test_cancellation_leaves_the_hold_to_the_thread(cluster, step, runner, call):
-    """A block ends at once and a recipe waits. No successor runs beside the thread."""
+async def test_cancelled_task_keeps_its_hold_until_its_executor_call_ends(
+    cluster, step, runner, call
+):
+    """A lock's block exits at once, whereas a recipe waits for the call. In both cases no successor
+    runs concurrently with the thread.
+    """
     async with real_time_client(cluster) as client:
         running = RUNNERS[runner](client, lambda hold: call(step.run, hold))
         task = asyncio.create_task(running)
@@ -130,8 +137,12 @@ async def test_cancellation_leaves_the_hold_to_the_thread(cluster, step, runner,
 @pytest.mark.parametrize("service", SERVICES)
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_lifespan_can_await_its_cancelled_task(cluster, service, is_group):
-    """A scheduler waited until its hold was released, so the client's block ended too late."""
+async def test_hung_work_keeps_its_hold_if_shutdown_awaits_the_cancelled_task(
+    cluster, service, is_group
+):
+    """A web server's lifespan handler shuts down like this. If the task waited until its hold was
+    released, the client's block would end too late to keep the hold.
+    """
     holds = []
 
     async def work(hold):
@@ -161,8 +172,9 @@ async def abandon(step):
 
 @on_both_lock_paths
 @pytest.mark.parametrize("is_same_object", [False, True])
-async def test_the_caller_gets_its_lock_again_after_the_thread(cluster, step, is_same_object):
-    """It waits like any other contender."""
+async def test_reacquiring_a_lock_waits_for_the_callers_abandoned_executor_call(
+    cluster, step, is_same_object
+):
     async with real_time_client(cluster) as client:
         async with (lock := Lock(client, "/r")):
             await abandon(step)
@@ -173,8 +185,12 @@ async def test_the_caller_gets_its_lock_again_after_the_thread(cluster, step, is
 
 
 @on_both_lock_paths
-async def test_abandoned_work_keeps_a_hold_for_a_limited_time(cluster, caplog, step):
-    """A call that hung kept the lock for ever. Its guard now fails, and a warning names it."""
+async def test_abandoned_executor_call_keeps_the_lock_only_for_stop_timeout_s(
+    cluster, caplog, step
+):
+    """Otherwise a hung call would keep the lock forever. Afterwards its guard fails, and a warning
+    names the call.
+    """
     async with real_time_client(cluster, 0.05) as client:
         async with (lock := Lock(client, "/r")) as old:
             await abandon(step)
@@ -187,10 +203,10 @@ async def test_abandoned_work_keeps_a_hold_for_a_limited_time(cluster, caplog, s
 
 
 @pytest.mark.parametrize("is_explicit", [False, True])
-async def test_the_end_of_the_client_is_no_shutdown_for_a_timed_out_call(
+async def test_closing_the_client_ends_the_session_despite_a_timed_out_executor_call(
     cluster, step, is_explicit
 ):
-    """A worker that connects for each job would keep the lock for ever."""
+    """Otherwise a worker that connects for each job would keep the lock forever."""
     async with real_time_client(cluster, 0.05) as client:
         async with Lock(client, "/r"):
             await abandon(step)
@@ -201,8 +217,10 @@ async def test_the_end_of_the_client_is_no_shutdown_for_a_timed_out_call(
 
 
 @pytest.mark.parametrize("is_failed", [False, True])
-async def test_a_job_with_abandoned_work(cluster, step, is_failed):
-    """An acknowledgement need not wait, because nobody else can get the item afterwards."""
+async def test_abandoned_executor_call_delays_a_jobs_retry_but_not_its_ack(
+    cluster, step, is_failed
+):
+    """An acknowledgement need not wait, because no other consumer can get the item afterwards."""
     async with real_time_client(cluster) as client:
         await (queue := WorkQueue(client, "/q", backoff_s=0)).put(b"")
         with contextlib.suppress(OSError):
@@ -218,8 +236,7 @@ async def test_a_job_with_abandoned_work(cluster, step, is_failed):
 
 
 @pytest.mark.slow
-async def test_a_schedule_goes_on_after_abandoned_work(cluster, step):
-    """Only the run is told to stop."""
+async def test_scheduler_continues_after_a_run_abandons_an_executor_call(cluster, step):
     cluster.set_wall_clock(time.time)
     runs = []
 
@@ -237,8 +254,8 @@ async def test_a_schedule_goes_on_after_abandoned_work(cluster, step):
 
 
 @pytest.mark.parametrize("seconds", [-1, math.nan, None, "5", True])
-def test_bad_stop_timeout(seconds):
-    """It would fail only at the shutdown."""
+def test_connect_rejects_an_invalid_stop_timeout(seconds):
+    """Otherwise the error would appear only at shutdown."""
     with pytest.raises(errors.MisuseError, match="stop_timeout_s"):
         connect(stop_timeout_s=seconds)
 
@@ -246,8 +263,10 @@ def test_bad_stop_timeout(seconds):
 @pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize("ending", ["cancel", "timeout around", "timeout inside"])
-async def test_a_lock_stays_for_its_own_call_in_anyios_pool(cluster, step, ending):
-    """FastAPI's ``run_in_threadpool`` uses that pool. Another request's call does not count."""
+async def test_lock_is_kept_until_its_call_in_anyios_thread_pool_ends(cluster, step, ending):
+    """FastAPI's ``run_in_threadpool`` uses that pool. Another request's call does not delay the
+    release.
+    """
     unrelated, limit = Step(), asyncio.timeout(None)
     around, inside = (
         limit if ending == it else contextlib.nullcontext()
@@ -279,8 +298,10 @@ async def test_a_lock_stays_for_its_own_call_in_anyios_pool(cluster, step, endin
 
 
 @on_both_lock_paths
-async def test_a_lock_stays_for_a_call_that_anyios_timeout_abandons(cluster, step):
-    """Its TimeoutError has the cancellation as its context, and no cause."""
+async def test_lock_is_kept_for_a_call_that_anyios_timeout_abandons(cluster, step):
+    """The TimeoutError from anyio has the cancellation as its ``__context__``, and no
+    ``__cause__``.
+    """
     async with real_time_client(cluster) as client:
         with contextlib.suppress(TimeoutError):
             async with Lock(client, "/r"):
@@ -295,8 +316,8 @@ async def test_a_lock_stays_for_a_call_that_anyios_timeout_abandons(cluster, ste
         await (await Lock(client, "/r").acquire()).release()
 
 
-async def test_a_call_may_outlive_an_ordinary_block(cluster, step):
-    """A program can start a background thread under a lock, and keeps its result."""
+async def test_normal_exit_from_a_lock_block_does_not_wait_for_an_executor_call(cluster, step):
+    """A program can start a background call under a lock and collect its result later."""
     async with real_time_client(cluster) as client:
         async with Lock(client, "/r"):
             call = asyncio.get_running_loop().run_in_executor(None, lambda: step.run() or "result")
@@ -304,8 +325,10 @@ async def test_a_call_may_outlive_an_ordinary_block(cluster, step):
         assert await call == "result"
 
 
-async def test_a_released_hold_waits_for_no_call(cluster, step):
-    """The block waited for a call that the program ends only afterwards."""
+async def test_lock_block_does_not_wait_for_an_executor_call_after_an_explicit_release(
+    cluster, step
+):
+    """Waiting would deadlock a program that stops the call only after the block."""
     async with real_time_client(cluster) as client:
         async with Lock(client, "/r") as hold:
             call = asyncio.get_running_loop().run_in_executor(None, step.run)
@@ -316,7 +339,9 @@ async def test_a_released_hold_waits_for_no_call(cluster, step):
 
 @on_both_lock_paths
 @pytest.mark.parametrize("is_default", [False, True])
-async def test_a_cancelled_call_that_has_not_started_is_dropped(cluster, step, is_default):
+async def test_executor_call_that_is_cancelled_before_it_starts_does_not_keep_the_lock(
+    cluster, step, is_default
+):
     """The block does not wait for the unrelated call that occupies the executor."""
     loop, ran = asyncio.get_running_loop(), []
     async with real_time_client(cluster) as client:
@@ -337,8 +362,8 @@ async def test_a_cancelled_call_that_has_not_started_is_dropped(cluster, step, i
 @pytest.mark.parametrize("runner", RUNNERS)
 @pytest.mark.parametrize("error", [None, asyncio.CancelledError])
 @fast_in_virtual_time
-async def test_the_client_waits_for_other_tasks(cluster, runner, error):
-    """Their cleanup takes longer than a session timeout, and its guarded write succeeds."""
+async def test_client_exit_waits_for_the_cleanup_of_tasks_that_have_holds(cluster, runner, error):
+    """The cleanup takes longer than a session timeout, and its guarded write succeeds."""
     began, done = asyncio.Event(), []
 
     async def work(hold):
@@ -363,8 +388,8 @@ async def test_the_client_waits_for_other_tasks(cluster, runner, error):
 @pytest.mark.slow
 @pytest.mark.parametrize("runner", RUNNERS)
 @fast_in_virtual_time
-async def test_slow_tasks_keep_their_holds_and_lose_the_client(cluster, runner):
-    """The client's block ends in time. The task goes on until a request fails."""
+async def test_task_that_exceeds_stop_timeout_keeps_its_hold_but_its_requests_fail(cluster, runner):
+    """The client's block ends on time, and the session is closed once the task has ended."""
     holds, may_end = [], asyncio.Event()
 
     async def work(hold):
@@ -391,8 +416,8 @@ async def test_slow_tasks_keep_their_holds_and_lose_the_client(cluster, runner):
 
 
 @fast_in_virtual_time
-async def test_a_task_that_notices_the_end_is_not_cancelled(cluster):
-    """As after a plain close, the program can collect its result."""
+async def test_task_that_returns_on_wait_lost_is_not_cancelled_at_client_exit(cluster):
+    """As after ``close()``, the program can collect the task's result."""
     async with client_of(cluster) as client:
         task = asyncio.create_task(under_lock(client, lambda hold: hold.wait_lost()))
         await asyncio.sleep(1)
@@ -400,8 +425,7 @@ async def test_a_task_that_notices_the_end_is_not_cancelled(cluster):
 
 
 @fast_in_virtual_time
-async def test_a_task_may_wait_for_the_task_that_keeps_its_client(cluster):
-    """The client cancelled the task that had acquired a lock, and each waited for the other."""
+async def test_lock_holder_can_await_the_task_that_owns_the_client_without_deadlock(cluster):
     opened = asyncio.get_running_loop().create_future()
 
     async def keep_client():
@@ -417,8 +441,10 @@ async def test_a_task_may_wait_for_the_task_that_keeps_its_client(cluster):
 
 
 @fast_in_virtual_time
-async def test_an_interruption_stops_a_task_that_has_no_block(cluster):
-    """It was started in the client's block, so its guarded write still succeeds."""
+async def test_cancelled_client_block_cancels_a_task_that_called_acquire_directly(cluster):
+    """The task was started in the client's block, so the guarded write in its cleanup still
+    succeeds.
+    """
     done = []
 
     async def work():
@@ -439,7 +465,7 @@ async def test_an_interruption_stops_a_task_that_has_no_block(cluster):
 
 @fast_in_virtual_time
 async def test_a_task_that_once_ignored_a_cancellation_is_stopped(cluster):
-    """The client took it for stopping already, and waited for ever."""
+    """If the client assumed that the task was already stopping, it would wait forever."""
 
     async def work():
         with contextlib.suppress(asyncio.CancelledError):
@@ -455,8 +481,7 @@ async def test_a_task_that_once_ignored_a_cancellation_is_stopped(cluster):
 
 
 @fast_in_virtual_time
-async def test_an_explicit_close_does_not_wait(cluster):
-    """It keeps its meaning."""
+async def test_explicit_close_does_not_wait_for_tasks_that_hold_locks(cluster):
     client = await client_of(cluster).start()
     task = asyncio.create_task(under_lock(client, lambda _: asyncio.sleep(3_600)))
     await asyncio.sleep(1)
@@ -468,7 +493,7 @@ async def test_an_explicit_close_does_not_wait(cluster):
 
 @fast_in_virtual_time
 async def test_a_partitioner_continues_after_an_outage(cluster, caplog):
-    """A write timed out before the session did, and its error ended ``run``."""
+    """A write can time out before the session expires, and its error must not end ``run``."""
     writes = []
 
     async def consume(partition):
@@ -492,8 +517,12 @@ async def test_a_partitioner_continues_after_an_outage(cluster, caplog):
 
 
 @pytest.mark.parametrize("carries_on", [False, True])
-def test_ctrl_c_under_asyncio_run_is_a_shutdown(cluster, caplog, step, carries_on):
-    """The lock passed on under the thread if the cleanup was slow to end the client's block."""
+def test_ctrl_c_under_asyncio_run_keeps_the_lock_for_a_running_thread(
+    cluster, caplog, step, carries_on
+):
+    """The lock is kept beyond ``stop_timeout_s`` even if the cleanup is slow to leave the client's
+    block, unless the program uncancels its task and continues.
+    """
 
     async def main():
         async with real_time_client(cluster, 0.2) as client:
@@ -518,8 +547,10 @@ def test_ctrl_c_under_asyncio_run_is_a_shutdown(cluster, caplog, step, carries_o
 
 @pytest.mark.parametrize("is_block", [False, True])
 @pytest.mark.parametrize("has_work", [False, True])
-def test_closing_a_client_after_its_event_loop(cluster, step, has_work, is_block):
-    """A teardown that runs on another loop has nothing to do, even if the session has moved."""
+def test_closing_a_client_after_its_event_loop_has_ended_does_nothing(
+    cluster, step, has_work, is_block
+):
+    """This also holds if the session has moved to a background thread to wait for running work."""
 
     async def use():
         await stack.enter_async_context(client)
@@ -541,9 +572,13 @@ def test_closing_a_client_after_its_event_loop(cluster, step, has_work, is_block
 
 @pytest.mark.slow
 @pytest.mark.parametrize("turns", [None, 0, 1, 2])
-def test_the_event_loop_ends_just_after_a_deferred_release(cluster, monkeypatch, step, turns):
-    """The client had yet to notice the release, and the thread that took it over never ended.
-    If it had noticed just ``turns`` iterations earlier, the loop's end cancelled its close."""
+def test_session_is_closed_if_the_event_loop_ends_just_after_a_deferred_release(
+    cluster, monkeypatch, step, turns
+):
+    """If the client has not yet detected the release, the thread that takes over the session must
+    still exit. If it detected the release ``turns`` iterations earlier, the loop's shutdown must
+    not cancel the close.
+    """
     monkeypatch.setattr("coord_client._holds.work.POLL_S", 0.2)  # This widens the race.
     # The hold must stay until the step ends, however slowly the other client connects.
     monkeypatch.setattr("coord_client._holds.work.WorkTable._stays", lambda *_: True)
@@ -580,9 +615,10 @@ def test_the_event_loop_ends_just_after_a_deferred_release(cluster, monkeypatch,
     assert not is_any_session_open(cluster)
 
 
-def test_the_end_of_the_event_loop_waits_for_no_task_that_starts_meanwhile(cluster, step):
-    """A new hold's watchdog started just then. The client stayed disconnected until its session
-    had expired."""
+def test_event_loop_shutdown_does_not_wait_for_tasks_spawned_during_it(cluster, step):
+    """A new hold's watchdog can start at that moment. Waiting for it would leave the client
+    disconnected until its session expired.
+    """
     client, has_waited = real_time_client(cluster), []
 
     async def upkeep(restarts):
@@ -610,15 +646,17 @@ def test_the_end_of_the_event_loop_waits_for_no_task_that_starts_meanwhile(clust
 
 @pytest.mark.slow
 @pytest.mark.parametrize("iterations", range(16))
-def test_no_task_stays_behind_on_an_event_loop_that_has_ended(cluster, step, iterations):
-    """A new hold's watchdog did. It could not use the client there, and reported the hold lost."""
+def test_no_client_task_is_left_pending_on_an_event_loop_that_has_ended(cluster, step, iterations):
+    """A hold's watchdog that was left there could not use the client, and would report the hold as
+    lost.
+    """
     client, tasks = real_time_client(cluster), []
 
     def spawn_after(left):
         if left:
             asyncio.get_running_loop().call_soon(spawn_after, left - 1)
         else:
-            with contextlib.suppress(errors.MisuseError):  # The client has moved already.
+            with contextlib.suppress(errors.MisuseError):  # It has already left this loop.
                 tasks.append(client.spawn(asyncio.Event().wait(), "upkeep"))
 
     async def use():
@@ -639,9 +677,7 @@ def test_no_task_stays_behind_on_an_event_loop_that_has_ended(cluster, step, ite
 # --- the end of a blocking client -----------------------------------------------------------------
 
 
-def test_work_that_has_begun_may_finish(cluster, step):
-    """While the client's block waits, only that work can acquire another lock."""
-
+def test_only_work_in_progress_can_acquire_locks_while_the_client_is_exiting(cluster, step):
     def work():
         with client.lock("/r") as hold:
             step.began.set()
@@ -658,7 +694,9 @@ def test_work_that_has_begun_may_finish(cluster, step):
     assert not is_any_session_open(cluster)
 
 
-def test_the_exit_keeps_a_lock_that_a_thread_acquired_without_a_block(cluster, monkeypatch, step):
+def test_process_exit_keeps_a_lock_that_a_thread_acquired_without_a_with_block(
+    cluster, monkeypatch, step
+):
     """Closing the session would give the lock to another process while the thread still works."""
     exiting = SimpleNamespace(is_exiting=lambda: True)
     monkeypatch.setattr("coord_client._blocking.ending.processes", exiting)
@@ -680,8 +718,10 @@ def test_the_exit_keeps_a_lock_that_a_thread_acquired_without_a_block(cluster, m
     wait_until(lambda: not is_any_session_open(cluster))
 
 
-def test_slow_work_keeps_the_session_after_the_block(cluster, step):
-    """The program stops its thread only after the block, which must neither hang nor release."""
+def test_session_stays_open_after_the_clients_block_until_slow_work_ends(cluster, step):
+    """The program stops its thread only after the block, so the block must neither hang nor release
+    the hold.
+    """
     threads, states = set(threading.enumerate()), []
 
     def work():
@@ -710,8 +750,8 @@ def test_slow_work_keeps_the_session_after_the_block(cluster, step):
 @pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize("error", [None, OSError, KeyboardInterrupt])
-def test_only_a_signal_keeps_a_lock_for_a_pool(cluster, step, error):
-    """The block ends all the same, because this program stops the call only afterwards."""
+def test_lock_is_kept_for_a_thread_pool_call_only_after_keyboard_interrupt(cluster, step, error):
+    """The lock's block must still exit, because this program stops the call only afterwards."""
     submit = ThreadPoolExecutor.submit
     with ThreadPoolExecutor() as pool, blocking_client(cluster) as client:
         lock = client.lock("/r")
@@ -728,10 +768,10 @@ def test_only_a_signal_keeps_a_lock_for_a_pool(cluster, step, error):
     assert not hasattr(submit, "__wrapped__")
 
 
-def test_a_call_counts_before_its_worker_has_woken(monkeypatch):
-    """From Python 3.13 it was invisible until then, and Ctrl-C released the lock under it.
+def test_pool_worker_counts_as_busy_before_it_has_picked_up_the_call(monkeypatch):
+    """Otherwise, from Python 3.13, Ctrl-C would release the lock although the call is about to run.
 
-    A second such call, a minute later, was taken for the first and ignored as too old.
+    A second such call, a minute later, must not be mistaken for the first and ignored as too old.
     """
     with ThreadPoolExecutor(1) as pool:
         worker = pool.submit(threading.current_thread).result()
@@ -754,8 +794,10 @@ def test_a_call_counts_before_its_worker_has_woken(monkeypatch):
 
 
 @pytest.mark.parametrize("is_pool", [False, True])
-def test_an_interrupted_lock_outlasts_the_time(cluster, caplog, step, is_pool):
-    """It stays for a pool's call even if the program goes on, and for a thread during cleanup."""
+def test_lock_is_kept_beyond_stop_timeout_after_keyboard_interrupt(cluster, caplog, step, is_pool):
+    """For a pool's call, it is kept even if the program continues. For a plain thread, it is kept
+    while the interrupt is being handled.
+    """
 
     def check():
         wait_until(lambda: "is still running" in caplog.text)
@@ -777,8 +819,12 @@ def test_an_interrupted_lock_outlasts_the_time(cluster, caplog, step, is_pool):
 
 
 @pytest.mark.parametrize("queued", ["shutdown", "older call", "own call"])
-def test_a_pools_queue_keeps_a_lock_only_if_it_has_grown(cluster, step, queued):
-    """A pool that is shut down has a marker in its queue, which was taken for a new call."""
+def test_queued_pool_call_keeps_a_lock_only_if_it_was_submitted_under_the_lock(
+    cluster, step, queued
+):
+    """A pool that is shut down has a marker in its queue, which must not be mistaken for a new
+    call.
+    """
     with ThreadPoolExecutor(1) as pool, blocking_client(cluster, math.inf) as client:
         pool.submit(step.run)
         step.began.wait()
@@ -795,8 +841,8 @@ def test_a_pools_queue_keeps_a_lock_only_if_it_has_grown(cluster, step, queued):
     assert is_held == (queued == "own call")
 
 
-def test_an_idle_pool_keeps_no_lock(cluster):
-    """Its threads live until the exit."""
+def test_idle_thread_pool_does_not_keep_a_lock_after_keyboard_interrupt(cluster):
+    """The pool's threads stay alive until the process exits."""
     with ThreadPoolExecutor() as pool, blocking_client(cluster, math.inf) as client:
         with contextlib.suppress(KeyboardInterrupt), client.lock("/r"):
             pool.submit(int).result()
@@ -804,8 +850,8 @@ def test_an_idle_pool_keeps_no_lock(cluster):
         assert client.lock("/r").acquire(HANG_AFTER_S)
 
 
-def test_an_explicit_close_leaves_a_lock_to_abandoned_work(cluster, step):
-    """A close in a ``finally`` follows the lock's block at once."""
+def test_explicit_close_keeps_the_session_open_until_interrupted_work_ends(cluster, step):
+    """A ``close()`` in a ``finally`` clause runs immediately after the lock's block."""
     with ThreadPoolExecutor() as pool:
         client = blocking_client(cluster, 0.01).start()
         with contextlib.suppress(KeyboardInterrupt), client.lock("/r"):
@@ -842,8 +888,10 @@ def read_cache(client):
         (lambda client: list(client.election("/e", "me").leaders()), None),
     ],
 )
-def test_work_that_waits_for_a_change_is_told_to_stop(cluster, wait, error):
-    """Its wait ends as a close would end it. The close and the thread waited for each other."""
+def test_client_exit_interrupts_a_lock_holder_that_waits_for_a_change(cluster, wait, error):
+    """The wait ends as it would on ``close()``. Otherwise the exit and the thread would wait for
+    each other.
+    """
     began = threading.Event()
 
     def work():
@@ -862,7 +910,7 @@ def test_work_that_waits_for_a_change_is_told_to_stop(cluster, wait, error):
 
 
 def test_the_wait_for_slow_work_ends_under_a_frozen_clock(cluster, monkeypatch, step):
-    """With freezegun, the end of the client's block waited for ever."""
+    """Otherwise the exit from the client's block would hang under freezegun."""
     with ThreadPoolExecutor() as pool:
         with monkeypatch.context() as patches, blocking_client(cluster, 0.01) as client:
             working = pool.submit(client.election("/r", "me").run, step.run)
@@ -874,8 +922,8 @@ def test_the_wait_for_slow_work_ends_under_a_frozen_clock(cluster, monkeypatch, 
 
 
 @pytest.mark.parametrize("is_checked", [False, True])
-def test_a_job_that_is_told_to_stop(cluster, is_checked):
-    """It is acknowledged only if it cannot have stopped early, and no further job begins."""
+def test_job_is_acked_at_client_exit_only_if_it_did_not_see_is_held_turn_false(cluster, is_checked):
+    """A job that saw ``is_held`` turn False may have stopped early. No further job begins."""
     began = threading.Event()
 
     def consume(queue):
@@ -898,8 +946,8 @@ def test_a_job_that_is_told_to_stop(cluster, is_checked):
 
 
 @pytest.mark.slow
-def test_a_slow_blocking_run_is_reported_with_its_own_thread(cluster, step, caplog):
-    """The warning named the thread that had called ``run_forever``."""
+def test_warning_about_a_slow_scheduled_run_names_the_thread_of_the_run(cluster, step, caplog):
+    """The run does not execute on the thread that called ``run_forever``."""
     names = []
 
     def work(run):

@@ -1,8 +1,9 @@
-"""No hold is released while its work runs, and none stays: each recipe, way of working and ending.
+"""A hold is released after its work has ended and not before, for each combination of recipe, way
+of running the work, and way of stopping the process.
 
-Each cell is a real process. The test watches the hold's znode with a client of its own. That znode
-must stay while the test keeps the work in its last step. Once the work has ended, the process must
-end and a successor must get its turn.
+Each combination (a cell) is a real process. The test watches the hold's znode with a separate
+client. That znode must exist while the test keeps the work in its last step. Once the work has
+ended, the process must exit and a successor must get the hold.
 
 ``COORD_CLIENT_SOURCE=DIRECTORY`` runs the programs with the client of another source tree.
 """
@@ -116,7 +117,9 @@ def started(folder, program, *arguments):
 
 
 async def take_over(client, path, recipe):
-    """Work as another copy would. Returns the hold. The old session outlives this wait."""
+    """Acquire the hold as a successor would, and return it. The wait times out before the old
+    session would expire.
+    """
     got = asyncio.get_running_loop().create_future()
 
     async def work(hold):
@@ -147,12 +150,12 @@ async def take_over(client, path, recipe):
 
 
 async def check_cell(client, hosts, folder, way, recipe, ending, settings=""):
-    """End one process, and check what an outsider sees."""
+    """Stop one process, and check what another client observes."""
     path, journal = f"/{way}-{recipe}-{ending}{settings}", folder / "journal"
     if recipe == "job":  # The second is for the successor if the first is acknowledged.
         for _ in range(2):
             await WorkQueue(client, path).put(b"")
-    # After a signal, the last step outlasts the time. The exit would not wait for a daemon thread.
+    # After a signal, the last step exceeds stop_timeout_s, unless the exit would not wait for it.
     is_patient = ending in SIGNALS and way not in ("daemon", "fork", "task")
     # A plain ending gets that time once more to end its event loop, so it must not be too short.
     step_s = 10 * LAST_STEP_S if ending.startswith("plain-") else LAST_STEP_S
@@ -257,31 +260,37 @@ def sample(way):
 
 
 @pytest.mark.parametrize("way", CELLS)
-async def test_work_ends_before_its_hold(hosts, tmp_path, way):
-    """A successor used to start while the old process's thread was still working."""
+async def test_hold_is_released_only_after_its_work_has_ended(hosts, tmp_path, way):
+    """Otherwise a successor would start while the old process's thread is still working."""
     await check_all(hosts, tmp_path, check_cell, [(way, *cell) for cell in sample(way)])
 
 
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("way", [way for way in CELLS if sample(way) != CELLS[way]])
-async def test_work_ends_before_its_hold_in_the_other_cells(hosts, tmp_path, way):
+async def test_hold_is_released_only_after_its_work_in_the_remaining_combinations(
+    hosts, tmp_path, way
+):
     cells = [(way, *cell) for cell in CELLS[way] if cell not in sample(way)]
     await check_all(hosts, tmp_path, check_cell, cells)
 
 
-async def test_a_long_step_ends_and_is_saved_with_the_default_settings(hosts, tmp_path):
-    """After 5 seconds it lost its hold, its process or its database."""
+async def test_long_step_finishes_and_saves_its_result_with_the_default_settings(hosts, tmp_path):
+    """During the 20-second step, the hold must be kept, the process must not exit, and its database
+    must stay open.
+    """
     await check_all(hosts, tmp_path, check_cell, [(*cell, "default") for cell in LONG_CELLS])
 
 
-async def test_the_traceback_of_ctrl_c_keeps_a_lock_unless_the_program_goes_on(hosts, tmp_path):
+async def test_uncaught_ctrl_c_keeps_the_lock_except_in_a_shell_or_notebook(hosts, tmp_path):
     await check_all(hosts, tmp_path, check_interrupted, [("traceback",), ("shell",), ("notebook",)])
 
 
-async def test_without_a_private_name_the_client_waits_and_warns(hosts, tmp_path):
+async def test_client_keeps_the_lock_and_warns_if_a_private_python_api_is_missing(hosts, tmp_path):
     await check_all(hosts, tmp_path, check_interrupted, [(name,) for name in PRIVATE_NAMES])
 
 
-async def test_a_hold_hangs_no_program(hosts, tmp_path):
-    """The hold waited for work that was waiting for the program, or for the client to close."""
+async def test_programs_that_stop_with_running_work_exit_without_deadlock(hosts, tmp_path):
+    """A hold must not wait forever for work that is itself waiting for the program, or for the
+    client to close.
+    """
     await check_all(hosts, tmp_path, check_stopping, [(name,) for name in STOPPING])

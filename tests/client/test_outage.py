@@ -35,7 +35,7 @@ def background_client(cluster, **options):
 
 @fast_in_virtual_time
 async def test_background_client_connects_when_the_cluster_starts(cluster, caplog):
-    """Meanwhile it logs why it has no connection."""
+    """Until then, it logs why it cannot connect."""
     stop(cluster)
     async with background_client(cluster, auth=[("digest", "alice:secret")]) as client:
         with pytest.raises(errors.OperationTimeoutError):
@@ -62,8 +62,7 @@ async def test_rejected_credential_closes_a_background_client(cluster):
 
 
 @fast_in_virtual_time
-async def test_failed_start_can_be_retried(cluster):
-    """But a closed client stays closed."""
+async def test_start_can_be_retried_after_a_failure_but_not_after_close(cluster):
     stop(cluster)
     client = client_of(cluster)
     for _ in range(2):
@@ -118,7 +117,9 @@ async def test_run_forever_leads_again_after_an_outage(cluster, reaction, caplog
 @pytest.mark.parametrize("good_term", ["returns", "fails after an hour"])
 @fast_in_virtual_time
 async def test_run_forever_backs_off_while_the_work_fails(cluster, good_term):
-    """A failing leader was elected again every second. A good term or a close ends the backoff."""
+    """Otherwise a failing leader would be re-elected every second. A successful or long term resets
+    the backoff, and closing the client interrupts it.
+    """
     starts, ends = [], []
 
     async def lead(_):
@@ -156,8 +157,7 @@ async def test_run_forever_raises_permanent_errors(cluster):
 
 
 @fast_in_virtual_time
-async def test_group_starts_without_a_cluster(cluster):
-    """The member joins with its latest data."""
+async def test_background_join_completes_with_the_latest_data_once_the_cluster_is_up(cluster):
     stop(cluster)
     async with background_client(cluster) as client:
         group = Group(client, "/g")
@@ -173,8 +173,9 @@ async def test_group_starts_without_a_cluster(cluster):
 
 @pytest.mark.parametrize(("outage_s", "wait_s"), [(0, 2), (5, 0)])
 @fast_in_virtual_time
-async def test_shutdown_during_an_outage(cluster, outage_s, wait_s):
-    """Nothing raises, and the waits of nested blocks do not add up."""
+async def test_leaving_nested_blocks_during_an_outage_waits_at_most_2_seconds_in_total(
+    cluster, outage_s, wait_s
+):
     async with client_of(cluster) as client:
         group = Group(client, "/g")
         async with await group.join("a"), await group.join("b"), group.view(), Lock(client, "/l"):
@@ -198,7 +199,7 @@ async def test_member_that_left_during_an_outage_is_removed_afterwards(cluster):
 
 
 @pytest.mark.parametrize("method", ["run", "run_forever"])
-def test_blocking_election_campaigns_again(cluster, method):
+def test_blocking_election_campaigns_again_after_a_session_expiry(cluster, method):
     """The work runs on the caller's thread, where it can use the client."""
     leaders = []
 
@@ -219,9 +220,7 @@ def test_blocking_election_campaigns_again(cluster, method):
 
 
 @fast_in_virtual_time
-async def test_service_starts_without_a_cluster(cluster):
-    """It joins and leads when the cluster is up."""
-
+async def test_program_started_during_an_outage_joins_and_leads_once_the_cluster_is_up(cluster):
     async def main():
         options = {"dial": cluster.dial, "clock_ms": now_ms, "background": True}
         async with Client(cluster.connect_string, **options) as client:
@@ -243,8 +242,8 @@ async def test_service_starts_without_a_cluster(cluster):
 
 @on_both_lock_paths
 @fast_in_virtual_time
-async def test_blocks_of_a_shared_lock_never_overlap(cluster):
-    """Not after an expiry either, and a cancelled waiter does not block the others."""
+async def test_tasks_that_share_a_lock_object_never_run_their_blocks_concurrently(cluster):
+    """This holds even after a session expiry. A cancelled waiter does not block the others."""
     steps = []
 
     async def use(number):
@@ -265,9 +264,7 @@ async def test_blocks_of_a_shared_lock_never_overlap(cluster):
     assert steps == [1, 1, 3, 3]
 
 
-def test_threads_wait_for_a_shared_lock(cluster):
-    """No increment is lost. Only entering twice on one thread is refused."""
-
+def test_threads_can_share_a_lock_object_but_cannot_reenter_it(cluster):
     def increment(_):
         with lock:
             client.set("/n", b"%d" % (int(client.get("/n").data) + 1))
@@ -285,7 +282,9 @@ def test_threads_wait_for_a_shared_lock(cluster):
 
 
 async def test_wait_lost_has_the_same_keywords_in_both_clients(cluster):
-    """The deprecated positional argument stays a margin in one and a timeout in the other."""
+    """The deprecated positional argument still means ``margin_s`` in the asyncio client and
+    ``timeout_s`` in the blocking client.
+    """
     cases = [{"timeout_s": 0, "margin_s": 1}, {"timeout_s": 0, "margin_s": 60}]
     async with Client(cluster.connect_string, dial=cluster.dial) as client:
         hold = await Lock(client, "/l").acquire()

@@ -1,4 +1,7 @@
-"""A member offers a partition to the others if its work keeps failing."""
+"""A member offers a partition to the others if its work keeps failing.
+
+The partitions in these tests are called feeds.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +79,9 @@ class Crawlers:
 
 @contextlib.asynccontextmanager
 async def crawlers(cluster, *identities, broken=(), options=SOON):
-    """No feed may run twice at once, and no member may have ended."""
+    """Yield a group of members. On exit, assert that no feed ran twice at once and no member has
+    ended.
+    """
     async with client_of(cluster, timeout_ms=60_000) as client:
         group = Crawlers(client, broken, options)
         for identity in identities:
@@ -91,8 +96,10 @@ async def crawlers(cluster, *identities, broken=(), options=SOON):
 
 @pytest.mark.parametrize("healthy", ["a", "abc"])
 @fast_in_virtual_time
-async def test_healthy_members_take_the_feeds_of_a_sick_one(cluster, caplog, healthy):
-    """The sick member retried its share forever, so nobody crawled those feeds."""
+async def test_healthy_members_take_over_the_feeds_of_a_failing_member(cluster, caplog, healthy):
+    """Otherwise the failing member would retry its share forever, and those feeds would never be
+    crawled.
+    """
     async with crawlers(cluster, "sick", *healthy) as group:
         await asyncio.sleep(2)
         undisturbed = {feed: list(group.starts[feed]) for feed in group.feeds_of(*healthy)}
@@ -106,9 +113,10 @@ async def test_healthy_members_take_the_feeds_of_a_sick_one(cluster, caplog, hea
 
 
 @fast_in_virtual_time
-async def test_an_outage_of_a_few_minutes_that_all_members_share_moves_nothing(cluster):
-    """Feeds moved after three failures. Each new owner began its backoff again, and healthy runs
-    were cancelled when the offers ended."""
+async def test_no_feed_moves_if_the_work_of_all_members_fails_for_four_minutes(cluster):
+    """If feeds moved, each new owner would restart its backoff, and healthy runs would be cancelled
+    when the offers ended.
+    """
     async with crawlers(cluster, *"abc", options={}) as group:
         await asyncio.sleep(2)
         owners = dict(group.working)
@@ -143,7 +151,7 @@ async def test_feeds_are_offered_after_five_minutes_unless_disabled(cluster, opt
 
 
 @fast_in_virtual_time
-async def test_old_failures_do_not_count_when_a_feed_returns(cluster):
+async def test_old_failures_do_not_count_when_a_member_gets_a_feed_back(cluster):
     async with crawlers(cluster, "sick", broken=["sick"], options={}) as group:
         await asyncio.sleep(10)
         group.join("a")
@@ -162,8 +170,10 @@ async def test_old_failures_do_not_count_when_a_feed_returns(cluster):
 
 
 @fast_in_virtual_time
-async def test_an_outage_of_the_cluster_does_not_link_two_distant_failures(cluster):
-    """Each restart kept the first failure on record, so the second one caused an offer."""
+async def test_connection_error_between_two_distant_failures_does_not_cause_an_offer(cluster):
+    """If each restart kept the first failure on record, the two would count as one long period of
+    failure.
+    """
     async with crawlers(cluster, options={"offer_after_s": 60}) as group:
         for identity in "ab":
             group.join(identity, ["feed"])
@@ -179,7 +189,7 @@ async def test_an_outage_of_the_cluster_does_not_link_two_distant_failures(clust
 
 @pytest.mark.parametrize("error", [OSError(), errors.OverloadedError("busy")])
 @fast_in_virtual_time
-async def test_failing_names_a_feed_until_it_recovers_or_is_removed(cluster, error):
+async def test_failing_property_lists_a_feed_until_it_recovers_or_is_removed(cluster, error):
     async with crawlers(cluster, "a", broken=["feed-0", "feed-1"], options={}) as group:
         group.error, member = error, group.members["a"]
         for _ in range(50):
@@ -200,7 +210,7 @@ async def test_an_invalid_offer_after_s_is_refused(cluster, value):
 
 
 @fast_in_virtual_time
-async def test_offers_grow_and_a_recovered_member_gets_its_share_back(cluster):
+async def test_offers_last_longer_each_time_and_a_recovered_member_regains_its_share(cluster):
     async with crawlers(cluster, "sick", "a", broken=["sick"]) as group:
         await asyncio.sleep(600)
         starts = max(group.starts.values(), key=len)
@@ -214,7 +224,7 @@ async def test_offers_grow_and_a_recovered_member_gets_its_share_back(cluster):
 
 @pytest.mark.parametrize("identities", ["ab", "abc", "abcde"])
 @fast_in_virtual_time
-async def test_a_feed_that_fails_everywhere_restarts_no_other(cluster, identities):
+async def test_feed_that_fails_on_every_member_does_not_restart_other_feeds(cluster, identities):
     async with crawlers(cluster, *identities, broken=["feed-0", "feed-4"]) as group:
         await asyncio.sleep(0.2)
         healthy = {feed: list(group.starts[feed]) for feed in FEEDS - group.broken}
@@ -229,7 +239,7 @@ async def test_a_feed_that_fails_everywhere_restarts_no_other(cluster, identitie
 
 @pytest.mark.parametrize("other", [None, [], ["other"]])
 @fast_in_virtual_time
-async def test_a_feed_that_nobody_else_lists_is_retried_until_somebody_does(cluster, other):
+async def test_failing_feed_is_retried_locally_until_another_member_lists_it(cluster, other):
     async with crawlers(cluster, broken=["sick"]) as group:
         group.join("sick", ["feed"])
         if other is not None:
@@ -243,7 +253,7 @@ async def test_a_feed_that_nobody_else_lists_is_retried_until_somebody_does(clus
 
 
 @fast_in_virtual_time
-async def test_all_feeds_resume_soon_after_every_member_was_sick(cluster):
+async def test_all_feeds_resume_soon_after_all_members_recover(cluster):
     async with crawlers(cluster, *"abc", broken="abc") as group:
         await asyncio.sleep(150)
         group.broken.clear()
@@ -253,7 +263,7 @@ async def test_all_feeds_resume_soon_after_every_member_was_sick(cluster):
 
 @pytest.mark.parametrize("change", ["leaves", "drops its list"])
 @fast_in_virtual_time
-async def test_an_offer_ends_when_nobody_can_accept_it(cluster, change):
+async def test_offer_ends_when_no_other_member_can_accept_it(cluster, change):
     async with crawlers(cluster, "sick", "a", broken=["sick"]) as group:
         await asyncio.sleep(10)
         assert group.feeds_of("a") == FEEDS
@@ -267,7 +277,7 @@ async def test_an_offer_ends_when_nobody_can_accept_it(cluster, change):
 
 
 @fast_in_virtual_time
-async def test_lists_change_during_an_offer(cluster):
+async def test_partition_list_changes_take_effect_during_an_offer(cluster):
     async with crawlers(cluster, "sick", "a", broken=["sick"]) as group:
         await asyncio.sleep(10)
         for feeds in (FEEDS | {"new", "newer"}, {"feed-1", "feed-2", "new"}):
@@ -280,7 +290,7 @@ async def test_lists_change_during_an_offer(cluster):
 
 
 @fast_in_virtual_time
-async def test_shares_even_out_after_a_member_has_shortened_its_list_for_good(cluster):
+async def test_feeds_are_rebalanced_after_a_member_permanently_shortens_its_list(cluster):
     async with crawlers(cluster, "a", "b") as group:
         await asyncio.sleep(2)
         group.members["b"].set_partitions(group.feeds_of("a"))
@@ -290,7 +300,7 @@ async def test_shares_even_out_after_a_member_has_shortened_its_list_for_good(cl
 
 
 @fast_in_virtual_time
-async def test_a_recovered_member_soon_takes_its_feeds_back_from_a_sick_one(cluster):
+async def test_recovered_member_takes_over_all_feeds_from_a_member_that_still_fails(cluster):
     async with crawlers(cluster, "sick", "a", broken=["sick", "a"]) as group:
         await asyncio.sleep(1_000)
         group.broken.remove("a")
@@ -299,7 +309,7 @@ async def test_a_recovered_member_soon_takes_its_feeds_back_from_a_sick_one(clus
 
 
 @fast_in_virtual_time
-async def test_an_offer_outlasts_the_session(cluster):
+async def test_offer_survives_a_session_expiry(cluster):
     async with crawlers(cluster, "sick", "a", broken=["sick"]) as group:
         await asyncio.sleep(10)
         cluster.expire(group.client.session_id)
@@ -313,7 +323,7 @@ async def test_an_offer_outlasts_the_session(cluster):
     ids=["slow failures", "rare failures", "outage"],
 )
 @fast_in_virtual_time
-async def test_only_repeated_failures_of_the_work_count(cluster, error, after_s, moves):
+async def test_only_repeated_work_failures_cause_an_offer(cluster, error, after_s, moves):
     async with crawlers(cluster, broken=["feed"], options={"offer_after_s": 60}) as group:
         group.error, group.fails_after_s = error, after_s
         for identity in "ab":
@@ -326,7 +336,7 @@ async def test_only_repeated_failures_of_the_work_count(cluster, error, after_s,
 
 
 @fast_in_virtual_time
-async def test_a_member_that_may_not_change_its_list_keeps_retrying(cluster, caplog):
+async def test_member_without_write_permission_keeps_retrying_instead_of_offering(cluster, caplog):
     """A program with a fixed list needs no WRITE permission."""
     acl = [Acl(READ | CREATE | DELETE, "world", "anyone")]
     async with crawlers(cluster, broken=["sick"]) as group:

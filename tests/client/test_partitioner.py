@@ -43,7 +43,7 @@ async def member(client, names, identity="one", work=idle, method="run_forever")
 
 @pytest.mark.parametrize("method", ["run", "run_forever"])
 @in_virtual_time
-async def test_the_list_follows_a_configuration(cluster, method):
+async def test_set_partitions_can_be_driven_by_a_live_config(cluster, method):
     async with (
         client_of(cluster) as client,
         member(client, [], method=method) as one,
@@ -60,7 +60,7 @@ async def test_the_list_follows_a_configuration(cluster, method):
 
 
 @in_virtual_time
-async def test_an_invalid_list_changes_nothing(cluster):
+async def test_set_partitions_rejects_an_invalid_list_and_changes_nothing(cluster):
     async with client_of(cluster) as client, member(client, ["a"]) as one:
         token = one.owned["a"]
         for names in ("b", None, [1], [""], ["b/c"], ["b\nc"], [".."], map(str, range(5_000))):
@@ -71,7 +71,7 @@ async def test_an_invalid_list_changes_nothing(cluster):
 
 
 @fast_in_virtual_time
-async def test_a_list_that_spreads_does_not_move_partitions_away_and_back(cluster):
+async def test_staggered_list_updates_do_not_move_partitions_away_and_back(cluster):
     names = list("mnopqrst")
     async with (
         client_of(cluster) as client,
@@ -91,7 +91,7 @@ async def test_a_list_that_spreads_does_not_move_partitions_away_and_back(cluste
 
 
 @fast_in_virtual_time
-async def test_an_empty_list_counts_as_it_does_for_released_clients(cluster):
+async def test_assignment_with_an_empty_list_matches_that_of_earlier_client_releases(cluster):
     async with (
         client_of(cluster) as client,
         member(client, []) as one,
@@ -109,7 +109,9 @@ async def test_an_empty_list_counts_as_it_does_for_released_clients(cluster):
 
 @pytest.mark.parametrize("outage_s", [1, 60])
 @fast_in_virtual_time
-async def test_a_list_changes_during_an_outage(cluster, outage_s):
+async def test_set_partitions_during_an_outage_takes_full_effect_after_reconnecting(
+    cluster, outage_s
+):
     async with client_of(cluster) as client, member(client, ["a", "b"]) as one:
         for host in HOSTS:
             cluster.kill(host)
@@ -139,8 +141,8 @@ async def test_refused_writes_are_retried(cluster, caplog):
 
 
 @in_virtual_time
-async def test_a_member_that_may_not_publish_its_list_leaves(cluster):
-    """It retried forever, and nobody took the partitions that were still assigned to it."""
+async def test_member_without_permission_to_publish_its_list_raises_and_leaves(cluster):
+    """If it retried forever, no member would take the partitions that are still assigned to it."""
     acl = [Acl(READ | CREATE | DELETE, "world", "anyone")]
     async with client_of(cluster) as client:
         one = Partitioner(client, "/p", ["a", "b"], "one", acl=acl)
@@ -205,7 +207,9 @@ async def test_work_that_fails_while_stopping_stays_stopped(cluster, caplog):
 @pytest.mark.parametrize("kind", [OSError, errors.NoAuthError, errors.OverloadedError])
 @in_virtual_time
 async def test_run_raises_the_first_error_and_logs_the_others(cluster, caplog, kind):
-    """A final save that failed while the other partitions were stopping left no trace."""
+    """Otherwise a final save that fails while the other partitions are stopping would go
+    unnoticed.
+    """
 
     async def work(partition):
         if partition.name == "a":
@@ -226,8 +230,8 @@ async def test_run_raises_the_first_error_and_logs_the_others(cluster, caplog, k
 
 
 @in_virtual_time
-async def test_a_partition_that_comes_back_waits_for_its_previous_work(cluster):
-    """After an expiry, no znode keeps the two apart."""
+async def test_readded_partition_waits_for_its_previous_work_to_end(cluster):
+    """After a session expiry, no znode prevents the two runs from overlapping."""
     finish, starts = asyncio.Event(), []
 
     async def work(partition):
@@ -249,7 +253,7 @@ async def test_a_partition_that_comes_back_waits_for_its_previous_work(cluster):
 
 
 @in_virtual_time
-async def test_run_forever_ends_with_its_client_or_a_lasting_error(cluster):
+async def test_run_forever_ends_on_client_close_or_on_a_permanent_error(cluster):
     async with client_of(cluster) as client, Lock(client, "/lock"):
         with pytest.raises(ForeignPathError):
             await Partitioner(client, "/lock", ["a"], "one").run_forever(idle)
@@ -261,7 +265,9 @@ async def test_run_forever_ends_with_its_client_or_a_lasting_error(cluster):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @fast_in_virtual_time
-async def test_members_join_crash_and_disagree(cluster, seed):
+async def test_each_partition_has_one_owner_after_random_joins_crashes_and_list_changes(
+    cluster, seed
+):
     """No partition ever has two owners, and each listed one gets an owner that lists it."""
     dice, numbers = random.Random(seed), itertools.count()
     members, lists, working, overlaps = {}, {}, [], []
@@ -302,7 +308,7 @@ async def test_members_join_crash_and_disagree(cluster, seed):
                 client, partitioner = members[identity := dice.choice(list(lists))]
                 if step == "join":
                     await join(stack)
-                elif step == "crash":  # The cluster never hears from it again.
+                elif step == "crash":  # It can never reconnect.
                     del lists[identity]
                     cluster.connection_of(client.session_id).reset()
                 else:
@@ -345,7 +351,7 @@ def test_the_blocking_partitioner_follows_a_cache_and_survives_an_error(cluster)
 
 @pytest.mark.parametrize("method", ["run", "run_forever"])
 def test_an_error_of_blocking_work_that_is_stopping_is_logged(cluster, caplog, method):
-    """After stop(), run() returned without a trace of the failure, such as a failed last save."""
+    """Otherwise a failure after ``stop()``, such as that of a final save, would go unnoticed."""
 
     def work(partition):
         one.stop()

@@ -1,4 +1,4 @@
-"""Rules for all public classes and calls. The tests find them, so that new ones are checked too."""
+"""Rules for all public classes and calls, which are found by introspection to include new ones."""
 
 from __future__ import annotations
 
@@ -204,8 +204,8 @@ async def times_out(cluster, client, name, limit_s):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", WAITING)
-def test_every_call_that_can_wait_honours_its_limit_in_an_outage(cluster, name):
-    """The client has no default limit here, so a call that drops its ``timeout_s`` hangs."""
+def test_every_call_that_can_wait_honours_timeout_s_in_an_outage(cluster, name):
+    """The client has no default timeout here, so a call that ignores its ``timeout_s`` hangs."""
     assert "timeout_s" in inspect.signature(CALLS[name]).parameters, "add it, or extend LOCAL"
     cluster.keeps_time = False
     new = partial(Client, HOSTS, dial=cluster.dial, request_timeout_s=math.inf)
@@ -229,7 +229,7 @@ def test_every_call_that_can_wait_honours_its_limit_in_an_outage(cluster, name):
 
 
 @fast_in_virtual_time
-async def test_a_timeout_leaves_no_member_or_watch_and_the_default_still_waits(cluster):
+async def test_timed_out_join_or_watch_is_cleaned_up_and_a_watch_without_timeout_waits(cluster):
     async with client_of(cluster) as client:
         group = recipes.Group(client, "/g")
         cluster.reply_delay_s = 0.1
@@ -252,7 +252,7 @@ async def test_a_timeout_leaves_no_member_or_watch_and_the_default_still_waits(c
         assert cluster.watched == ["/patient"]
 
 
-async def test_a_call_without_a_limit_passes_on_another_timeout():
+async def test_time_limit_of_none_propagates_an_unrelated_timeout_error():
     with pytest.raises(TimeoutError, match="another"):
         async with time_limit("join /g/a", None):
             raise TimeoutError("another")
@@ -286,8 +286,10 @@ async def test_a_call_that_returns_a_context_manager_can_be_entered(cluster, nam
 
 
 @fast_in_virtual_time
-async def test_a_block_that_would_not_leave_a_double_barrier_is_refused(cluster):
-    """Its end did not wait for the other participants, and the next round failed."""
+async def test_async_with_on_double_barrier_enter_is_rejected(cluster):
+    """The end of that block would not wait for the other participants, and the next round would
+    fail.
+    """
     async with client_of(cluster) as client:
         barrier = recipes.DoubleBarrier(client, "/b", 1)
         with pytest.raises(MisuseError, match="async with barrier:"):
@@ -298,7 +300,7 @@ async def test_a_block_that_would_not_leave_a_double_barrier_is_refused(cluster)
             await barrier.leave()
 
 
-def test_an_enterable_call_can_be_run_overridden_and_mocked(cluster):
+def test_methods_usable_in_async_with_can_be_overridden_mocked_and_run_directly(cluster):
     class Counting(Client):
         starts = 0
 
@@ -319,7 +321,7 @@ def test_an_enterable_call_can_be_run_overridden_and_mocked(cluster):
 
 
 async def test_a_started_client_can_be_entered_only_once(cluster):
-    """The end of a second block would close the client under the first."""
+    """The end of a second block would close the client while the first still uses it."""
     new = partial(Client, HOSTS, dial=cluster.dial)
     async with new().start() as client:
         with pytest.raises(MisuseError, match="already started"):
@@ -329,7 +331,7 @@ async def test_a_started_client_can_be_entered_only_once(cluster):
     assert not cluster.sessions
 
 
-def test_another_async_library_is_pointed_to_the_blocking_client(cluster):
+def test_error_under_another_async_library_recommends_the_blocking_client(cluster):
     """Like trio, the test drives the coroutine without an asyncio loop."""
     with pytest.raises(MisuseError, match=r"trio.*coord_client\.sync"):
         enter(Client(HOSTS, dial=cluster.dial)).send(None)
@@ -340,7 +342,7 @@ WITHOUT_REPR = {"", "Admin", "Transaction", "SyncTransaction", "SyncChanges", "S
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted({it.rpartition(".")[0] for it in WAITING} - WITHOUT_REPR))
-async def test_repr_names_the_subject_and_no_secret(cluster, kind):
+async def test_repr_identifies_the_object_and_contains_no_password(cluster, kind):
     new = partial(Client, HOSTS, dial=cluster.dial, auth=[("digest", "ann:secret")])
     client = sync.SyncClient(new) if kind.startswith("Sync") else new()
     assert "not started" in repr(client)
@@ -357,7 +359,10 @@ async def test_repr_names_the_subject_and_no_secret(cluster, kind):
 
 
 @fast_in_virtual_time
-async def test_repr_does_not_count_as_telling_a_job_to_stop(cluster):
+async def test_repr_of_a_revoked_job_does_not_prevent_its_ack(cluster):
+    """A job that has seen ``is_held`` turn False is not acknowledged, but ``repr`` does not count
+    as such a check.
+    """
     async with client_of(cluster) as client:
         queue = await make(client, "WorkQueue")
         async with queue.get() as job:

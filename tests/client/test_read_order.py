@@ -52,8 +52,8 @@ WRITES = {
 
 @pytest.mark.parametrize("write", WRITES)
 @in_virtual_time
-async def test_a_resent_read_returns_the_znode_before_the_later_write(cluster, write):
-    """After a delete, the get raised NoNodeError, so the value was lost."""
+async def test_resent_read_returns_the_znode_as_it_was_before_the_later_write(cluster, write):
+    """Otherwise a get followed by a delete would raise NoNodeError, and the value would be lost."""
     cluster.create("/job", b"work")
     before = cluster.nodes["/job"].stat
     async with client_of(cluster) as client:
@@ -79,7 +79,9 @@ async def test_a_resent_read_does_not_find_the_znode_that_is_created_after_it(cl
 
 @pytest.mark.parametrize("frames_before_second_loss", range(12))
 @in_virtual_time
-async def test_each_resent_read_stays_between_its_writes(cluster, frames_before_second_loss):
+async def test_resent_reads_keep_their_order_among_pipelined_writes(
+    cluster, frames_before_second_loss
+):
     def accept(host, protocol):
         cluster.accept = accept_normally
         connection = accept_normally(host, protocol)
@@ -127,7 +129,7 @@ async def test_a_read_of_an_unchanged_znode_needs_no_history(cluster):
 
 @in_virtual_time
 async def test_an_old_acl_change_does_not_make_resent_reads_download_the_history(cluster):
-    """Each read fetched the znode's old values, and the other calls timed out behind them."""
+    """If each read fetched the znode's old values, other calls would time out behind them."""
     cluster.create("/settings", b"x")
     cluster.set_readable("/settings", readable=True)
     async with client_of(cluster) as client:
@@ -199,8 +201,10 @@ async def test_a_resent_read_does_not_count_the_child_that_is_created_after_it(
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_resent_reads_do_not_search_the_changes_of_a_busy_outage(cluster):
-    """Each read searched all those changes, so that hundreds of reads timed out together."""
+async def test_resent_reads_search_the_history_only_for_znodes_that_were_written(cluster):
+    """If each read searched all changes made during a busy outage, hundreds of reads would time out
+    together.
+    """
 
     def meanwhile():
         cluster.write(*[rq.Multi((rq.Set("/busy", b"", -1),) * 20)] * 250)
@@ -226,7 +230,7 @@ async def test_resent_reads_do_not_search_the_changes_of_a_busy_outage(cluster):
 
 
 @in_virtual_time
-async def test_a_resent_read_returns_the_present_if_the_later_write_was_lost_too(cluster):
+async def test_resent_read_returns_the_current_value_if_the_later_write_was_lost_too(cluster):
     cluster.create("/job", b"old")
     async with client_of(cluster) as client:
         cluster.connection_of(client.session_id).is_deaf = True
@@ -245,7 +249,7 @@ async def test_a_resent_read_returns_the_present_if_the_later_write_was_lost_too
 @pytest.mark.parametrize("expires", [False, True])
 @pytest.mark.parametrize("timeout_s", [None, 0.005])
 @in_virtual_time
-async def test_a_resent_read_outlasts_the_session_and_the_writes_caller(
+async def test_resent_read_returns_the_old_value_despite_expiry_or_a_write_timeout(
     cluster, timeout_s, expires
 ):
     cluster.create("/job", b"work")
@@ -265,7 +269,7 @@ async def test_a_resent_read_outlasts_the_session_and_the_writes_caller(
 
 
 @in_virtual_time
-async def test_a_write_that_timed_out_unapplied_is_not_resent_for_a_read(cluster):
+async def test_resending_a_read_does_not_resend_a_lost_write_that_has_timed_out(cluster):
     cluster.create("/job", b"work")
     async with client_of(cluster) as client:
         cluster.connection_of(client.session_id).is_deaf = True
@@ -277,7 +281,7 @@ async def test_a_write_that_timed_out_unapplied_is_not_resent_for_a_read(cluster
 
 
 @in_virtual_time
-async def test_a_refused_read_does_not_see_the_delete_after_it(cluster):
+async def test_read_retried_after_not_ready_does_not_see_the_later_delete(cluster):
     cluster.create("/job", b"work")
     async with client_of(cluster) as client:
         cluster.refusals(rq.Get).append(NotReadyError("no leader"))
@@ -289,8 +293,8 @@ async def test_a_refused_read_does_not_see_the_delete_after_it(cluster):
 
 @pytest.mark.parametrize("writes", [1, 3])
 @in_virtual_time
-async def test_a_read_sees_the_refused_writes_before_it(cluster, writes):
-    """The read was answered before the writes were resent, and returned the old value."""
+async def test_read_sees_earlier_writes_that_were_rejected_and_retried(cluster, writes):
+    """The server may answer the read before the writes have been resent."""
     cluster.create("/job", b"old")
     async with client_of(cluster) as client:
         cluster.refusals(rq.Set).append(OverloadedError("busy"))
@@ -304,7 +308,9 @@ async def test_a_read_sees_the_refused_writes_before_it(cluster, writes):
 @pytest.mark.parametrize("write", WRITES)
 @pytest.mark.parametrize("obstacle", ["compacted", "old server"])
 @in_virtual_time
-async def test_without_history_only_a_read_of_a_written_znode_fails(cluster, write, obstacle):
+async def test_without_history_a_resent_read_fails_only_if_a_later_own_write_affects_it(
+    cluster, write, obstacle
+):
     def meanwhile():
         cluster.write(rq.Set("/other", b"new", -1))
         if obstacle == "compacted":
@@ -343,7 +349,7 @@ async def test_without_history_a_read_does_not_return_a_later_sequential_znode(c
 
 
 @in_virtual_time
-async def test_a_resent_read_is_not_refused_by_the_acl_that_was_set_after_it(cluster):
+async def test_resent_read_raises_connection_lost_if_a_later_acl_denies_reading(cluster):
     """NoAuthError would be a wrong result. The new ACL also hides the history."""
     cluster.create("/job")
     async with client_of(cluster) as client:
@@ -368,7 +374,7 @@ async def test_a_resent_read_of_an_unreadable_znode_fails(cluster, write, error)
 
 
 @in_virtual_time
-async def test_a_resent_read_finds_the_znode_behind_unreadable_changes(cluster):
+async def test_resent_read_returns_the_old_value_if_later_history_is_unreadable(cluster):
     cluster.create("/job", b"work")
     async with client_of(cluster) as client:
         writes = client.set_acl("/job", UNREADABLE), client.delete("/job"), client.create("/job")
@@ -392,7 +398,7 @@ async def test_a_resent_read_keeps_its_timeout_while_it_waits_for_the_history(cl
 
 
 @in_virtual_time
-async def test_a_watch_reports_what_the_resent_read_behind_it_does_not_show(cluster):
+async def test_watch_reports_a_change_that_a_resent_read_does_not_see(cluster):
     """Recipes watch a znode, read it, and then wait. They would hang if both missed a change."""
     cluster.create("/lock")
     async with client_of(cluster) as client:

@@ -1,4 +1,4 @@
-"""The client and its examples against real processes: what is lost when nodes are killed."""
+"""The client and its examples against real server processes, some of which are killed."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Program:
                 self.printed.notify_all()
 
     def wait_line(self, start: str) -> str:
-        """The first line that starts so."""
+        """Wait for the first line that begins with ``start``, and return it."""
         with self.printed:
             assert self.printed.wait_for(
                 lambda: any(line.startswith(start) for line in self.lines), PATIENCE_S
@@ -84,9 +84,8 @@ class Program:
 
 
 @pytest.mark.smoke
-def test_three_copies_elect_one_leader_that_survives_the_nodes(real: Cluster) -> None:
-    """Node kills, the Raft leader's included, lose no leadership; ``kill -9`` of the leading copy
-    hands over when its session ends."""
+def test_leader_example_keeps_its_leader_through_server_kills(real: Cluster) -> None:
+    """Killing the leading program instead passes the leadership on when its session expires."""
     copies = {name: Program("leader.py", real.hosts, name, "2") for name in ("one", "two", "three")}
     try:
         with sync.connect(real.hosts) as client:
@@ -117,8 +116,7 @@ def test_three_copies_elect_one_leader_that_survives_the_nodes(real: Cluster) ->
             copy.kill()
 
 
-async def test_identity_survives_the_node(real: Cluster) -> None:
-    """A client whose node is killed is itself on the next one: it reads what only it may read."""
+async def test_client_keeps_its_identities_after_its_server_is_killed(real: Cluster) -> None:
     async with connect(real.hosts, auth=[("digest", "alice:secret")]) as client:
         await client.add_auth("digest", "bob:hunter2")
         with pytest.raises(errors.AuthFailedError, match="sasl credential was refused"):
@@ -137,8 +135,8 @@ async def test_identity_survives_the_node(real: Cluster) -> None:
             await other.get("/private")
 
 
-def test_locks_of_kazoo_and_ours_refuse_each_other(real: Cluster) -> None:
-    """Kazoo's own lock on one path with ours: where it stands we do not, and nobody is misled."""
+def test_lock_rejects_a_path_with_a_real_kazoo_contender(real: Cluster) -> None:
+    """The check works in one direction only: kazoo ignores coord's contenders."""
     theirs = KazooClient(real.hosts)
     theirs.start(timeout=PATIENCE_S)
     try:
@@ -150,7 +148,7 @@ def test_locks_of_kazoo_and_ours_refuse_each_other(real: Cluster) -> None:
                 ):
                     with pytest.raises(ForeignPathError, match="lock or election of kazoo"):
                         recipe.acquire(PATIENCE_S)
-            # kazoo takes no notice of ours: docs/guide/recipes.md says so.
+            # kazoo ignores our contenders, as docs/guide/recipes.md documents.
             with (
                 client.lock("/locks/ours"),
                 theirs.Lock("/locks/ours"),
@@ -164,9 +162,9 @@ def test_locks_of_kazoo_and_ours_refuse_each_other(real: Cluster) -> None:
         theirs.close()
 
 
-async def test_writes_happen_once_through_kills_of_their_node(real: Cluster) -> None:
-    """Sequential creates through ``kill -9`` of whichever node serves the client: as many nodes
-    as calls, and every returned name exists."""
+async def test_sequential_creates_are_applied_exactly_once_while_servers_are_killed(
+    real: Cluster,
+) -> None:
     async with connect(real.hosts) as client:
         await client.create("/q")
         names: list[str] = []
@@ -188,8 +186,9 @@ async def test_writes_happen_once_through_kills_of_their_node(real: Cluster) -> 
         assert len(names) == 480
 
 
-async def test_watcher_hears_every_write_through_kills(real: Cluster) -> None:
-    """A stream through kills of every node in turn: each revision once, in order."""
+async def test_watch_delivers_every_write_once_and_in_order_while_servers_are_killed(
+    real: Cluster,
+) -> None:
     async with connect(real.hosts) as writer, connect(real.hosts) as watcher:
         await writer.create("/w")
         stream = watcher.watch("/w", values=True)
@@ -212,8 +211,7 @@ async def test_watcher_hears_every_write_through_kills(real: Cluster) -> None:
         assert heard == expected
 
 
-async def test_admin_calls(real: Cluster) -> None:
-    """Each answers in the shape that the client gives it."""
+async def test_admin_calls_return_the_expected_results_from_a_real_cluster(real: Cluster) -> None:
     async with connect(real.hosts, client_name="admin test") as client:
         await client.put("/a", b"1")
         await client.put("/a", b"2")
@@ -243,14 +241,13 @@ async def test_admin_calls(real: Cluster) -> None:
         assert await client.admin.transfer(target) == target
 
     async with connect(real[1].client, session=False) as alone:
-        async with asyncio.timeout(PATIENCE_S):  # this node may hear of the end a moment later
+        async with asyncio.timeout(PATIENCE_S):  # This server may apply the close a moment later.
             while (await alone.why_session(session["session"]))["state"] != "ended":
                 await alone.admin.status()
         assert (await alone.get("/a", level=ReadLevel.STALE)).data == b"2"
 
 
-async def test_guard_of_a_real_hold(real: Cluster) -> None:
-    """A guarded transaction passes while held and is refused after the hand-over."""
+async def test_guarded_transaction_succeeds_only_while_the_lock_is_held(real: Cluster) -> None:
     async with connect(real.hosts) as one, connect(real.hosts) as two:
         async with Lock(one, "/x") as hold:
             await one.transaction().add(hold.guard()).create("/allowed").commit()

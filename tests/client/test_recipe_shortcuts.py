@@ -118,7 +118,9 @@ async def outcome(level, parent_acl, default_acl, limit):
     ),
 )
 @fast_in_virtual_time
-async def test_acls_and_errors_equal_those_of_the_previous_level(parent, default, limit):
+async def test_recipe_acls_and_errors_match_those_of_the_previous_feature_level(
+    parent, default, limit
+):
     case = PARENT_ACLS[parent], DEFAULT_ACLS[default], limit
     errors, acls = await outcome(INHERIT_LEVEL, *case)
     old_errors, old_acls = await outcome(INHERIT_LEVEL - 1, *case)

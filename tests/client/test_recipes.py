@@ -42,13 +42,14 @@ def held(hold: Hold) -> bool:
 
 
 def contender_names(cluster: MemoryCluster, path: str) -> list[str]:
-    """What is below a recipe's node."""
+    """Return the sorted names of the children of a recipe's znode."""
     return sorted(cluster.nodes[path].children)
 
 
 @in_virtual_time
-async def test_lock_excludes_and_passes_on(cluster: MemoryCluster) -> None:
-    """The second holder is granted the lock when the first releases it, with a greater token."""
+async def test_waiter_gets_the_lock_with_a_greater_token_after_the_release(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/locks/x") as first:
             second = asyncio.ensure_future(Lock(two, "/locks/x").acquire())
@@ -66,7 +67,7 @@ async def test_lock_excludes_and_passes_on(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 async def test_token_is_the_revision_of_the_grant(cluster: MemoryCluster) -> None:
-    """It is the holder record's mzxid, not the contender's czxid, and the holder is visible."""
+    """The token is the holder znode's mzxid, not the contender's czxid."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/x", b"one"):
             waiting = asyncio.ensure_future(Lock(two, "/x", b"two").acquire())
@@ -88,8 +89,7 @@ async def test_token_is_the_revision_of_the_grant(cluster: MemoryCluster) -> Non
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
-async def test_contenders_are_served_in_order(cluster: MemoryCluster) -> None:
-    """Ten waiting clients get the lock in the order they asked, one at a time."""
+async def test_waiters_get_the_lock_one_at_a_time_in_request_order(cluster: MemoryCluster) -> None:
     order: list[int] = []
     inside = 0
 
@@ -111,8 +111,7 @@ async def test_contenders_are_served_in_order(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_guard_stops_a_deposed_holder(cluster: MemoryCluster) -> None:
-    """A transaction with the guard of a hold that was handed over changes nothing."""
+async def test_transaction_with_a_former_holders_guard_is_rejected(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         old = await Lock(one, "/x").acquire()
         guarded = one.transaction().add(old.guard()).create("/allowed")
@@ -127,9 +126,10 @@ async def test_guard_stops_a_deposed_holder(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_a_session_that_has_ended_is_no_obstacle(cluster: MemoryCluster) -> None:
-    """Who comes back to a recipe before it has heard of the end of its session stands in line with
-    the next one; it is not its caller's affair."""
+async def test_acquire_and_join_succeed_if_the_session_has_expired_unnoticed(
+    cluster: MemoryCluster,
+) -> None:
+    """They retry with a new session, so the caller sees no error."""
     async with client_of(cluster) as client:
         cluster.expire_silently(client.session_id)
         async with Lock(client, "/lock") as hold:
@@ -141,8 +141,10 @@ async def test_a_session_that_has_ended_is_no_obstacle(cluster: MemoryCluster) -
 
 @pytest.mark.parametrize("kind", [Create, Multi])
 @in_virtual_time
-async def test_a_write_that_is_refused_for_an_ended_session_is_no_obstacle(cluster, kind) -> None:
-    """The refusal can arrive before the notice that the session has ended."""
+async def test_acquire_and_join_retry_with_a_new_session_after_session_expired_error(
+    cluster, kind
+) -> None:
+    """The error can arrive before the notification that the session has ended."""
     async with client_of(cluster) as client:
         first = client.session_id
         cluster.refusals(kind).append(SessionExpiredError("the session has ended"))
@@ -154,8 +156,9 @@ async def test_a_write_that_is_refused_for_an_ended_session_is_no_obstacle(clust
 
 
 @in_virtual_time
-async def test_expired_holder_learns_and_another_is_granted(cluster: MemoryCluster) -> None:
-    """When the session ends the hold is lost and the next in line is granted it."""
+async def test_session_expiry_ends_the_hold_and_grants_the_lock_to_the_next_waiter(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         old = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -170,8 +173,10 @@ async def test_expired_holder_learns_and_another_is_granted(cluster: MemoryClust
 
 
 @in_virtual_time
-async def test_isolated_holder_knows_by_its_own_clock(cluster: MemoryCluster) -> None:
-    """Cut off, the holder gives up before the service's timeout can have run out."""
+async def test_disconnected_holder_loses_its_hold_at_the_local_deadline(
+    cluster: MemoryCluster,
+) -> None:
+    """The deadline is before the earliest time at which the server can expire the session."""
     async with client_of(cluster, timeout_ms=6_000) as client:
         hold = await Lock(client, "/x").acquire()
         confirmed_until_ms = client.hold_until_ms
@@ -191,8 +196,7 @@ async def test_isolated_holder_knows_by_its_own_clock(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_node_failures_lose_no_hold(cluster: MemoryCluster) -> None:
-    """The session moves from node to node; the hold stays, with its token."""
+async def test_hold_survives_server_failures(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         hold = await Lock(client, "/x").acquire()
         for _ in range(5):
@@ -206,8 +210,7 @@ async def test_node_failures_lose_no_hold(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_record_deleted_by_force_ends_the_hold(cluster: MemoryCluster) -> None:
-    """An operator who deletes the holder record ends the hold; the holder hears of it."""
+async def test_deleting_the_holder_znode_ends_the_hold(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         await two.delete("/x/holder")
@@ -218,8 +221,9 @@ async def test_record_deleted_by_force_ends_the_hold(cluster: MemoryCluster) -> 
 
 
 @in_virtual_time
-async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: MemoryCluster) -> None:
-    """If the holder's contender is deleted, the next contender still waits for the record to go."""
+async def test_deleting_the_holders_contender_does_not_grant_the_lock_to_a_waiter(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -237,7 +241,7 @@ async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: Memo
 async def test_contender_deleted_right_before_the_grant_is_not_granted(
     cluster: MemoryCluster,
 ) -> None:
-    """The grant checks the contender in the same transaction; the program queues again."""
+    """The grant checks the contender in the same transaction, so the client queues again."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x"):
             waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
@@ -270,8 +274,8 @@ async def test_each_contender_watches_only_the_one_before_it(cluster: MemoryClus
 
 
 @in_virtual_time
-async def test_overwritten_record_ends_the_hold(cluster: MemoryCluster) -> None:
-    """A record that somebody has written to is another grant: guards fail, so the hold is over."""
+async def test_overwriting_the_holder_znode_ends_the_hold(cluster: MemoryCluster) -> None:
+    """The write changes the znode's mzxid, so the hold's guards would fail."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         await two.set("/x/holder", b"mine now")
@@ -281,8 +285,9 @@ async def test_overwritten_record_ends_the_hold(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_clearing_away_a_lost_hold_spares_its_successor(cluster: MemoryCluster) -> None:
-    """A holder that returns after its record and contender were removed by hand deletes nothing."""
+async def test_cleanup_of_a_lost_hold_does_not_delete_the_successors_znode(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -302,8 +307,9 @@ async def test_clearing_away_a_lost_hold_spares_its_successor(cluster: MemoryClu
 
 
 @in_virtual_time
-async def test_waiting_survives_compaction(cluster: MemoryCluster) -> None:
-    """A waiting contender whose watch was compacted learns from the listing that it is its turn."""
+async def test_waiter_gets_the_lock_even_if_the_release_was_compacted_from_history(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -318,8 +324,9 @@ async def test_waiting_survives_compaction(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_release_during_an_outage_goes_on_in_the_background(cluster: MemoryCluster) -> None:
-    """The caller hears that it is not done yet; it is done once the service is back."""
+async def test_release_that_times_out_in_an_outage_completes_in_the_background(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         hold = await Lock(client, "/x").acquire()
         cluster.down = set(HOSTS)
@@ -356,8 +363,9 @@ async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
 
 
 @in_virtual_time
-async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: MemoryCluster) -> None:
-    """However much waits in the client: what it holds is released, and it leaves every queue."""
+async def test_release_cancel_and_leave_work_while_the_request_queue_is_full(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster, waiting_max=10) as client:
         member = await Group(client, "/g").join("one")
         hold = await Lock(client, "/x").acquire()
@@ -377,8 +385,8 @@ async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_releasing_what_is_lost_does_not_wait(cluster: MemoryCluster) -> None:
-    """A program that was cut off can campaign again at once; what is left is cleared away later."""
+async def test_releasing_a_lost_hold_does_not_wait(cluster: MemoryCluster) -> None:
+    """A disconnected program can try to acquire again at once. The old znodes are deleted later."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x") as hold:
             cluster.down = set(HOSTS)
@@ -392,8 +400,10 @@ async def test_releasing_what_is_lost_does_not_wait(cluster: MemoryCluster) -> N
 
 
 @in_virtual_time
-async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster, feature_level) -> None:
-    """Where space is short, say: those behind would wait for the end of the session."""
+async def test_contender_is_removed_if_its_grant_fails_with_no_space(
+    cluster, feature_level
+) -> None:
+    """Otherwise later contenders would wait until its session ended."""
     # From level 3, only a waiter with an ACL of its own still sends a grant that can be refused.
     acl = OPEN if feature_level >= LOCK_WAITER_LEVEL else None
     async with client_of(cluster) as one, client_of(cluster) as two:
@@ -411,10 +421,9 @@ async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster, featu
 
 
 @in_virtual_time
-async def test_session_that_ends_during_the_grant_means_a_new_contender(
+async def test_acquire_retries_if_the_session_expires_during_the_grant(
     cluster: MemoryCluster,
 ) -> None:
-    """The grant is lost with its session; the program queues again and is granted."""
     async with client_of(cluster) as client:
         first = client.session_id
         cluster.before_multi = lambda: cluster.expire_silently(first)
@@ -428,7 +437,6 @@ async def test_session_that_ends_during_the_grant_means_a_new_contender(
 async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
     cluster: MemoryCluster,
 ) -> None:
-    """The old contender is never taken for a new one: a new session creates its own."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -447,8 +455,10 @@ async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
 @pytest.mark.slow
 @pytest.mark.parametrize(("permits", "is_readable"), [(0, True), (0, False), (1, True), (9, True)])
 @in_virtual_time
-async def test_every_kind_of_wait_ends_with_the_session(cluster, permits, is_readable):
-    """A waiter queues again at once, whether it watches a contender or the queue, or polls."""
+async def test_every_kind_of_waiter_queues_again_after_a_session_expiry(
+    cluster, permits, is_readable
+):
+    """A waiter either watches a contender, watches the list of children, or polls."""
 
     def lock_of(client):
         return Semaphore(client, "/x", permits) if permits else Lock(client, "/x")
@@ -476,7 +486,9 @@ async def test_every_kind_of_wait_ends_with_the_session(cluster, permits, is_rea
 
 @in_virtual_time
 async def test_a_polling_waiter_survives_the_deletion_of_the_lock_path(cluster):
-    """It may not read its predecessor, so it lists the path. That raised NoNodeError."""
+    """The waiter cannot read its predecessor, so it lists the path, which then raises
+    NoNodeError.
+    """
     async with client_of(cluster) as one, client_of(cluster) as two:
         await Lock(one, "/x").acquire()
         cluster.set_readable("/x/c-0000000000", readable=False)
@@ -508,7 +520,7 @@ def _request_lost(cluster: MemoryCluster) -> None:
 
 
 async def _cancel_after(turns: int, fault: Callable[[MemoryCluster], None], level: int) -> None:
-    """Begin to acquire, meet a fault half-way, cancel after so many turns of the loop."""
+    """Start an acquire, inject a fault half-way, and cancel after ``turns`` loop iterations."""
     cluster = MemoryCluster(level)
     async with client_of(cluster) as client:
         acquiring = asyncio.ensure_future(Lock(client, "/x").acquire())
@@ -532,18 +544,18 @@ async def _cancel_after(turns: int, fault: Callable[[MemoryCluster], None], leve
 @in_virtual_time
 @pytest.mark.parametrize("fault", [_at_once, _during_an_outage, _reply_lost, _request_lost])
 @pytest.mark.parametrize("half", sampled([0, 1], [0]))
-async def test_cancelled_acquire_leaves_nothing_behind(
+async def test_acquire_that_is_cancelled_at_any_point_leaves_no_contender(
     fault: Callable[[MemoryCluster], None], feature_level: int, half: int
 ) -> None:
-    """Whenever it is cancelled, whatever the network does, the line is empty in the end."""
     # Each half has the even turns on one lock path and the odd turns on the other.
     for turns in range((half + LOCK_LEVELS.index(feature_level)) % 2, 60, 2):
         await _cancel_after(turns, fault, feature_level)
 
 
 @in_virtual_time
-async def test_acquire_in_time_or_not_at_all(cluster: MemoryCluster) -> None:
-    """A timeout leaves the queue; acquire_nowait does not wait at all."""
+async def test_timed_out_acquire_and_failed_acquire_nowait_leave_no_contender(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/x"):
             with pytest.raises(OperationTimeoutError) as error:
@@ -557,8 +569,7 @@ async def test_acquire_in_time_or_not_at_all(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_acquire_nowait_ends_in_an_outage(cluster: MemoryCluster) -> None:
-    """Nobody can say whether the lock is free: not a matter of waiting for ever."""
+async def test_acquire_nowait_times_out_in_an_outage(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         for host in HOSTS:
             cluster.kill(host)
@@ -570,8 +581,8 @@ async def test_acquire_nowait_ends_in_an_outage(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_the_path_of_a_recipe_is_made_once(cluster: MemoryCluster) -> None:
-    """Who may not create beside it can still use it, and nobody writes to find it there."""
+async def test_lock_path_is_created_only_on_first_use(cluster: MemoryCluster) -> None:
+    """Using an existing path needs neither an extra write nor CREATE permission on its parent."""
     async with client_of(cluster) as client:
         for _ in range(2):
             async with Lock(client, "/x"):
@@ -582,7 +593,7 @@ async def test_the_path_of_a_recipe_is_made_once(cluster: MemoryCluster) -> None
 
 @in_virtual_time
 async def test_lock_object_is_not_reentrant(cluster: MemoryCluster) -> None:
-    """Entering twice through one object is refused rather than a deadlock."""
+    """Entering the same object twice raises instead of deadlocking."""
     async with client_of(cluster) as client:
         lock = Lock(client, "/x")
         async with lock:
@@ -592,7 +603,6 @@ async def test_lock_object_is_not_reentrant(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 async def test_recipes_refuse_each_others_paths(cluster: MemoryCluster) -> None:
-    """A path that holds a lock, or anything else, cannot become an election or a group."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x"):
             pass
@@ -606,15 +616,16 @@ async def test_recipes_refuse_each_others_paths(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_leader_is_visible_and_changes_are_told(cluster: MemoryCluster) -> None:
-    """Observers hear of each leader, and of the time between leaders."""
+async def test_leaders_iterator_yields_each_leader_and_none_while_there_is_no_leader(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         heard: list[str | None] = []
 
         async def observe() -> None:
             async for holder in LeaderElection(two, "/e", "observer").leaders():
                 name = None if holder is None else holder.data.decode()
-                heard.append(name)  # read while the loop goes on
+                heard.append(name)  # The test reads this list later.
 
         observing = asyncio.ensure_future(observe())
         await settle()
@@ -630,8 +641,9 @@ async def test_leader_is_visible_and_changes_are_told(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_run_works_while_leading_and_campaigns_again(cluster: MemoryCluster) -> None:
-    """The work is cancelled when leadership is lost and begins anew with the next one."""
+async def test_election_run_restarts_the_work_after_the_leadership_is_lost(
+    cluster: MemoryCluster,
+) -> None:
     tokens: list[int] = []
     async with client_of(cluster) as client:
 
@@ -649,8 +661,9 @@ async def test_run_works_while_leading_and_campaigns_again(cluster: MemoryCluste
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_election_run_has_one_leader_at_work(cluster: MemoryCluster) -> None:
-    """A copy that is stopped, or whose work fails, stops working and lets the next one lead."""
+async def test_election_run_stops_the_work_and_resigns_on_cancellation_or_failure(
+    cluster: MemoryCluster,
+) -> None:
     working: list[int] = []
 
     async def lead(leadership: Hold) -> None:

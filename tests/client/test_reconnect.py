@@ -1,4 +1,4 @@
-"""What the client does when connections, nodes and sessions go, in virtual time."""
+"""Lost connections, failed servers and expired sessions, in virtual time."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.client.virtual import in_virtual_time, now_ms
 
 @in_virtual_time
 async def test_write_whose_reply_was_lost_is_applied_once(cluster: MemoryCluster) -> None:
-    """The client asks again under the same number and gets the first result."""
+    """The client resends the write with the same sequence number and gets the original result."""
     async with client_of(cluster) as client:
         await client.create("/q")
         cluster.replies_to_lose = 1
@@ -38,7 +38,6 @@ async def test_write_whose_reply_was_lost_is_applied_once(cluster: MemoryCluster
 
 @in_virtual_time
 async def test_write_that_never_arrived_is_sent_again(cluster: MemoryCluster) -> None:
-    """A request lost on the way is sent on the next connection."""
     async with client_of(cluster) as client:
         cluster.requests_to_lose = 1
         await client.create("/a")
@@ -47,8 +46,9 @@ async def test_write_that_never_arrived_is_sent_again(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_counter_is_exact_through_many_cuts(cluster: MemoryCluster) -> None:
-    """A hundred concurrent writes with a broken connection every third: each applied once."""
+async def test_concurrent_writes_are_applied_once_despite_repeated_connection_loss(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/q")
         for _ in range(20):
@@ -60,8 +60,9 @@ async def test_counter_is_exact_through_many_cuts(cluster: MemoryCluster) -> Non
 
 
 @in_virtual_time
-async def test_killed_node_is_left_at_once(cluster: MemoryCluster) -> None:
-    """No pause before another host is dialled: no time passes until writes go on."""
+async def test_client_fails_over_without_delay_when_its_server_is_killed(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         session = client.session_id
         await client.create("/a")
@@ -74,8 +75,7 @@ async def test_killed_node_is_left_at_once(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_back_off_comes_after_a_whole_round(cluster: MemoryCluster) -> None:
-    """Three hosts down: three dials at once, then pauses that grow."""
+async def test_backoff_starts_only_after_every_host_has_been_tried(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         cluster.dials.clear()
         for host in ("n1", "n2", "n3"):
@@ -90,8 +90,9 @@ async def test_back_off_comes_after_a_whole_round(cluster: MemoryCluster) -> Non
 
 
 @in_virtual_time
-async def test_frozen_node_is_left_in_a_moment(cluster: MemoryCluster) -> None:
-    """A node that accepts bytes and says nothing is replaced; the session moves."""
+async def test_client_fails_over_from_an_unresponsive_server_after_600_ms(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         session = client.session_id
         frozen = cluster.host_of(session)
@@ -106,10 +107,12 @@ async def test_frozen_node_is_left_in_a_moment(cluster: MemoryCluster) -> None:
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_node_without_a_leader_is_left_while_the_session_lives(
+async def test_client_fails_over_before_expiry_if_heartbeats_are_not_confirmed(
     cluster: MemoryCluster,
 ) -> None:
-    """A node that answers but confirms no heartbeat is left after two thirds of the timeout."""
+    """A server without a leader behaves like this. The client waits for two thirds of the session
+    timeout.
+    """
     async with client_of(cluster, timeout_ms=3_000) as client:
         await client.create("/a")
         host = cluster.host_of(client.session_id)
@@ -125,16 +128,14 @@ async def test_node_without_a_leader_is_left_while_the_session_lives(
 
 
 @in_virtual_time
-async def test_node_that_does_not_answer_the_attach_is_skipped(cluster: MemoryCluster) -> None:
-    """A frozen host costs the attach limit, not the session."""
+async def test_unresponsive_servers_are_skipped_when_connecting(cluster: MemoryCluster) -> None:
     cluster.frozen = {"n1", "n2"}
     async with client_of(cluster) as client:
         assert cluster.host_of(client.session_id) == "n3"
 
 
 @in_virtual_time
-async def test_states_are_told_in_order(cluster: MemoryCluster) -> None:
-    """Callbacks hear suspended, connected, expired, connected."""
+async def test_state_callbacks_receive_the_state_changes_in_order(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         heard: list[ConnectionState] = []
         stop = client.on_state(heard.append)
@@ -154,7 +155,6 @@ async def test_states_are_told_in_order(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 async def test_expired_session_is_replaced(cluster: MemoryCluster) -> None:
-    """After an expiry the client has another session and goes on."""
     async with client_of(cluster) as client:
         first = client.session_id
         await client.create("/e", mode=CreateMode.EPHEMERAL)
@@ -166,10 +166,10 @@ async def test_expired_session_is_replaced(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 async def test_write_applied_before_the_expiry_returns_its_result(cluster: MemoryCluster) -> None:
-    """RESULT_OF the ended session resolves a write in doubt as applied."""
+    """The reply was lost, so the client gets the result with a RESULT_OF request."""
     async with client_of(cluster) as client:
         session = client.session_id
-        cluster.down = {"n1", "n2", "n3"}  # nowhere to come back to yet
+        cluster.down = {"n1", "n2", "n3"}  # Prevent a reconnect for now.
         cluster.replies_to_lose = 1
         write = asyncio.ensure_future(client.create("/a", b"x"))
         await until(lambda: cluster.applied)
@@ -182,11 +182,13 @@ async def test_write_applied_before_the_expiry_returns_its_result(cluster: Memor
 
 
 @in_virtual_time
-async def test_write_not_applied_before_the_expiry_says_so(cluster: MemoryCluster) -> None:
-    """RESULT_OF the ended session resolves a write in doubt as certainly not happened."""
+async def test_write_not_applied_before_the_expiry_raises_a_definite_error(
+    cluster: MemoryCluster,
+) -> None:
+    """The client finds out with a RESULT_OF request for the expired session."""
     async with client_of(cluster) as client:
         session = client.session_id
-        cluster.down = {"n1", "n2", "n3"}  # nowhere to come back to yet
+        cluster.down = {"n1", "n2", "n3"}  # Prevent a reconnect for now.
         cluster.requests_to_lose = 1
         write = asyncio.ensure_future(client.create("/a"))
         await until(lambda: not cluster.requests_to_lose)
@@ -200,12 +202,11 @@ async def test_write_not_applied_before_the_expiry_says_so(cluster: MemoryCluste
 
 
 @in_virtual_time
-async def test_write_whose_fate_is_not_kept_is_in_doubt() -> None:
-    """If the service no longer knows, the error is not definite."""
+async def test_expiry_error_is_not_definite_if_the_writes_result_was_discarded() -> None:
     cluster = forgetful_cluster()
     async with client_of(cluster) as client:
         session = client.session_id
-        cluster.down = {"n1", "n2", "n3"}  # nowhere to come back to yet
+        cluster.down = {"n1", "n2", "n3"}  # Prevent a reconnect for now.
         cluster.replies_to_lose = 1
         write = asyncio.ensure_future(client.create("/a"))
         await until(lambda: cluster.applied)
@@ -219,8 +220,9 @@ async def test_write_whose_fate_is_not_kept_is_in_doubt() -> None:
 
 
 @in_virtual_time
-async def test_reads_survive_an_expiry(cluster: MemoryCluster) -> None:
-    """A read in flight when the session ends is answered by the next one."""
+async def test_read_in_flight_is_retried_in_the_new_session_after_an_expiry(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/a", b"x")
         cluster.requests_to_lose = 1
@@ -233,10 +235,9 @@ async def test_reads_survive_an_expiry(cluster: MemoryCluster) -> None:
 
 @in_virtual_time
 @pytest.mark.parametrize("refusal", [OverloadedError, NotReadyError])
-async def test_transient_refusals_are_retried_in_order(
+async def test_writes_are_retried_in_order_after_a_transient_error(
     cluster: MemoryCluster, refusal: type[OverloadedError | NotReadyError]
 ) -> None:
-    """A refused write takes the later ones back with it; all are applied, in order, once."""
     async with client_of(cluster) as client:
         cluster.refusals(rq.Create).extend([refusal("not now"), refusal("still not")])
         await asyncio.gather(*(client.create(f"/{number}") for number in range(6)))
@@ -245,8 +246,10 @@ async def test_transient_refusals_are_retried_in_order(
 
 
 @in_virtual_time
-async def test_lasting_refusal_is_told_and_later_writes_go_on(cluster: MemoryCluster) -> None:
-    """No space is the caller's to know; the writes behind it are numbered afresh."""
+async def test_no_space_error_fails_one_write_and_later_writes_succeed(
+    cluster: MemoryCluster,
+) -> None:
+    """The later writes are resent with new sequence numbers."""
     async with client_of(cluster) as client:
         cluster.refusals(rq.Create).append(NoSpaceError("full"))
         calls = [client.create(f"/{number}") for number in range(4)]
@@ -258,8 +261,9 @@ async def test_lasting_refusal_is_told_and_later_writes_go_on(cluster: MemoryClu
 
 
 @in_virtual_time
-async def test_unanswered_write_times_out_in_doubt(cluster: MemoryCluster) -> None:
-    """A write that was sent may still happen; a write that was not certainly did not."""
+async def test_timeout_is_definite_for_an_unsent_write_but_not_for_an_unanswered_one(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         for host in ("n1", "n2", "n3"):
             cluster.freeze(host)
@@ -276,8 +280,7 @@ async def test_unanswered_write_times_out_in_doubt(cluster: MemoryCluster) -> No
 
 
 @in_virtual_time
-async def test_cancelled_write_that_was_not_sent_never_is(cluster: MemoryCluster) -> None:
-    """Cancelling withdraws what still waits for a connection."""
+async def test_write_that_is_cancelled_while_queued_is_never_sent(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         cluster.down = {"n1", "n2", "n3"}
         cluster.cut()
@@ -292,8 +295,8 @@ async def test_cancelled_write_that_was_not_sent_never_is(cluster: MemoryCluster
 
 
 @in_virtual_time
-async def test_operator_commands_are_not_repeated(cluster: MemoryCluster) -> None:
-    """What is neither a read nor sequenced fails with its connection, in doubt."""
+async def test_admin_command_is_not_retried_after_a_connection_loss(cluster: MemoryCluster) -> None:
+    """It has no sequence number, so a retry could run it twice."""
     async with client_of(cluster) as client:
         cluster.requests_to_lose = 1
         with pytest.raises(ConnectionLostError) as error:
@@ -305,7 +308,7 @@ async def test_operator_commands_are_not_repeated(cluster: MemoryCluster) -> Non
 @pytest.mark.slow
 @in_virtual_time
 async def test_no_more_than_256_writes_are_in_flight(cluster: MemoryCluster) -> None:
-    """Further writes wait for room; every one is applied."""
+    """Further writes are queued, and all are applied."""
     async with client_of(cluster) as client:
         await asyncio.gather(*(client.create(f"/{number}") for number in range(1_000)))
 
@@ -315,7 +318,7 @@ async def test_no_more_than_256_writes_are_in_flight(cluster: MemoryCluster) -> 
 
 
 @in_virtual_time
-async def test_a_timeout_blames_the_server_only_for_a_request_that_it_was_sent(cluster):
+async def test_timeout_error_distinguishes_a_sent_request_from_a_queued_one(cluster):
     async with client_of(cluster) as client:
         cluster.withheld.add(rq.Set)
         writes = (client.set("/", b"", timeout_s=0.1) for _ in range(WRITES_IN_FLIGHT_MAX + 1))
@@ -328,8 +331,9 @@ async def test_a_timeout_blames_the_server_only_for_a_request_that_it_was_sent(c
 
 
 @in_virtual_time
-async def test_too_many_waiting_operations_are_refused(cluster: MemoryCluster) -> None:
-    """The queue of the client is bounded; past it the caller hears so at once."""
+async def test_request_raises_overloaded_error_when_the_clients_queue_is_full(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster, waiting_max=10) as client:
         cluster.down = {"n1", "n2", "n3"}
         cluster.cut()
@@ -343,8 +347,10 @@ async def test_too_many_waiting_operations_are_refused(cluster: MemoryCluster) -
 
 
 @in_virtual_time
-async def test_what_nobody_waits_for_takes_no_room(cluster: MemoryCluster) -> None:
-    """After a refusal, the room of calls that were given up is free."""
+async def test_cancelled_requests_are_purged_from_a_full_queue_and_never_sent(
+    cluster: MemoryCluster,
+) -> None:
+    """The purge follows the first request that the full queue rejects."""
     async with client_of(cluster, waiting_max=10) as client:
         cluster.down = {"n1", "n2", "n3"}
         cluster.cut()
@@ -365,8 +371,9 @@ async def test_what_nobody_waits_for_takes_no_room(cluster: MemoryCluster) -> No
 
 
 @in_virtual_time
-async def test_a_full_queue_does_not_keep_the_session(cluster: MemoryCluster) -> None:
-    """Closing is never refused."""
+async def test_close_ends_the_session_even_if_the_request_queue_is_full(
+    cluster: MemoryCluster,
+) -> None:
     client = client_of(cluster, waiting_max=10)
     await client.start()
     session = client.session_id
@@ -384,10 +391,12 @@ async def test_a_full_queue_does_not_keep_the_session(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_hold_ends_a_timeout_after_the_last_confirmed_heartbeat(
+async def test_hold_deadline_is_one_session_timeout_after_the_last_confirmed_heartbeat(
     cluster: MemoryCluster,
 ) -> None:
-    """Only answered heartbeats move the end of the hold, by their send time, less the drift."""
+    """The deadline is measured from the heartbeat's send time, minus an allowance for
+    clock drift.
+    """
     async with client_of(cluster, timeout_ms=9_000, drift_ppm=10_000) as client:
         cluster.withheld.add(rq.Ping)
         start_ms = now_ms()
@@ -401,8 +410,9 @@ async def test_hold_ends_a_timeout_after_the_last_confirmed_heartbeat(
 
 
 @in_virtual_time
-async def test_client_without_session_reads_and_asks(cluster: MemoryCluster) -> None:
-    """session=False needs no attach: admin calls work, writes are refused."""
+async def test_client_without_a_session_can_make_admin_calls_but_cannot_write(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster, timeout_ms=0) as client:
         status = await client.admin.status()
         assert (status["role"], status["leader"]) == ("leader", 1)
@@ -413,8 +423,10 @@ async def test_client_without_session_reads_and_asks(cluster: MemoryCluster) -> 
 
 
 @in_virtual_time
-async def test_client_without_session_leaves_a_frozen_node(cluster: MemoryCluster) -> None:
-    """It has no heartbeats, but what it asks must be answered."""
+async def test_client_without_a_session_fails_over_from_an_unresponsive_server(
+    cluster: MemoryCluster,
+) -> None:
+    """It sends no heartbeats, so only an unanswered request causes a failover."""
     async with client_of(cluster, timeout_ms=0) as client:
         (connection,) = cluster.connections
         cluster.freeze(connection.host)
@@ -427,8 +439,10 @@ async def test_client_without_session_leaves_a_frozen_node(cluster: MemoryCluste
 
 
 @in_virtual_time
-async def test_client_without_session_waits_for_what_is_asked_once(cluster: MemoryCluster) -> None:
-    """Leaving a busy node would only lose the answer: nobody knew whether it was done."""
+async def test_client_without_a_session_does_not_fail_over_during_an_admin_command(
+    cluster: MemoryCluster,
+) -> None:
+    """The command cannot be retried, so leaving a busy server would only lose its result."""
     async with client_of(cluster, timeout_ms=0) as client:
         (connection,) = cluster.connections
         cluster.freeze(connection.host)
@@ -440,8 +454,9 @@ async def test_client_without_session_waits_for_what_is_asked_once(cluster: Memo
 
 
 @in_virtual_time
-async def test_infinite_timeout_outlasts_an_outage(cluster: MemoryCluster) -> None:
-    """With math.inf an operation waits for the service to come back."""
+async def test_request_with_an_infinite_timeout_completes_after_an_outage(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         cluster.down = {"n1", "n2", "n3"}
         cluster.cut()
@@ -456,7 +471,7 @@ async def test_infinite_timeout_outlasts_an_outage(cluster: MemoryCluster) -> No
 
 @in_virtual_time
 async def test_close_during_an_outage_does_not_hang(cluster: MemoryCluster) -> None:
-    """Close gives the service two seconds, then leaves the session to its timeout."""
+    """It waits for two seconds, and then leaves the session to expire."""
     client = client_of(cluster)
     async with client:
         cluster.down = {"n1", "n2", "n3"}

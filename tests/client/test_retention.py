@@ -46,8 +46,8 @@ HISTORIES = {
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("history", HISTORIES.values(), ids=HISTORIES)
-def test_histories(history, restarts):
-    """The lists are the same whether or not the renderer restarts between the steps."""
+def test_listed_instances_follow_each_sequence_of_registrations_and_losses(history, restarts):
+    """The lists are the same whether or not the state is saved and reloaded between the steps."""
     retention = Retention(Selection("web", ()))
     for step in history.split(","):
         now_s, registered, listed = step.split()
@@ -60,8 +60,8 @@ def test_histories(history, restarts):
 @pytest.mark.parametrize("tags", [(), ("blue",)], ids=["service", "tag"])
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("history", HISTORIES.values(), ids=HISTORIES)
-def test_views_list_what_templates_list(history, restarts, tags):
-    """Also for a tag, and across restarts that reset the view's clock."""
+def test_views_retain_the_same_instances_as_templates(history, restarts, tags):
+    """This also holds for a tag, and across restarts that reset the view's clock."""
     retention, roster, before, boot_s = Retention(Selection("web", tags)), Roster("web"), {}, 0
     for step in history.split(","):
         now_s, registered, _ = step.split()
@@ -84,24 +84,23 @@ def test_views_list_what_templates_list(history, restarts, tags):
             assert roster.latest.healthy(*tags) == expected, step
 
 
-def test_a_clock_that_was_ahead_does_not_delay_the_release():
-    """The wait starts again when the clock is corrected."""
+def test_clock_that_jumps_back_does_not_prolong_the_retention():
+    """The retention period restarts when the clock is corrected."""
     retention = Retention(Selection("web", ()))
     for now_s, names in (0, "abc"), (10**6, "a"), (10, "a"), (70, "a"):
         retention.update(state(names), now_s, 60)
     assert retention.retained == []
 
 
-def test_each_tag_is_protected():
-    """A backend of tagged instances is not emptied although most of the service remains."""
+def test_tagged_instances_are_retained_even_if_most_of_the_service_remains():
+    """Otherwise a backend that selects instances by tag would become empty."""
     retention = Retention(Selection("web", ("blue",)))
     retention.update(state("abwxyz"), 0, 60)
     retention.update(state("wxyz"), 1, 60)
     assert [each.id for each in retention.instances] == ["a", "b"]
 
 
-def test_an_operator_can_remove_a_retained_instance():
-    """By draining its id."""
+def test_draining_a_retained_instance_removes_it():
     retention = Retention(Selection("web", ()))
     retention.update(state("ab"), 0, 60)
     retention.update(state(""), 1, 60)
@@ -109,8 +108,7 @@ def test_an_operator_can_remove_a_retained_instance():
     assert [each.id for each in retention.instances] == ["b"]
 
 
-def test_retention_can_be_turned_off():
-    """With a time of zero."""
+def test_retention_time_of_zero_disables_retention():
     retention = Retention(Selection("web", ()))
     retention.update(state("ab"), 0, 0)
     retention.update(state(""), 1, 0)
@@ -120,7 +118,9 @@ def test_retention_can_be_turned_off():
 @pytest.mark.parametrize("name", ["a", "@127.0.0.1:97"])
 @pytest.mark.parametrize("drained_at", [0, 1, 2], ids=["absent", "registered", "lost"])
 def test_a_drained_instance_is_never_available(name, drained_at):
-    """By its id or by its address, and whenever the drain arrives."""
+    """The drain names the id or the address, and arrives before, during or after the
+    registration.
+    """
     steps = [("a", state("a").instances[0].encode()), ("a", None)]
     steps.insert(drained_at, (f".drain-{name}", b""))
     roster = Roster("web")

@@ -234,8 +234,9 @@ async def test_a_hundred_calls_take_as_many_round_trips_as_one(cluster, names):
 @for_each_call_and_a_mix
 @fast_in_virtual_time
 async def test_calls_that_arrive_faster_than_commits_do_not_queue_up(cluster, names):
-    """A request may wait for the commit in progress and for the next one. Up to 0.9.0, a session
-    passed one lock, or one change from reading to writing, per commit, so its queue kept growing.
+    """A request may wait for the commit in progress and for the next one. If a session could pass
+    only one lock request, or one switch from reading to writing, per commit, its queue would keep
+    growing.
     """
     paths = new_paths(cluster)
     async with client_of(cluster) as client:
@@ -250,7 +251,7 @@ async def test_calls_that_arrive_faster_than_commits_do_not_queue_up(cluster, na
     assert 1 <= commits <= 2 * max(ROUND_TRIPS[it][0] for it in names)
 
 
-def test_every_request_method_is_counted():
+def test_round_trip_table_covers_every_public_request_method():
     methods = {name for name, _ in inspect.getmembers(Client, inspect.iscoroutinefunction)}
     public = {name for name in methods if not name.startswith("_")}
     others = {"start", "close", "abandon", "wait_connected", "add_auth", "submit", "back_off"}

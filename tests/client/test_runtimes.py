@@ -26,7 +26,7 @@ def cluster():
 
 
 def run(program, cluster, folder, *arguments):
-    """Run one of the programs, which make their own assertions. They must complain of nothing."""
+    """Run one of the programs, which make their own assertions. It must write nothing to stderr."""
     hosts = cluster.hosts.replace("127.0.0.1", "localhost")
     outcome = subprocess.run(
         [sys.executable, "-W", "ignore", PROGRAMS / f"{program}.py", hosts, *arguments],
@@ -42,32 +42,31 @@ def run(program, cluster, folder, *arguments):
 
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 @pytest.mark.parametrize("patched", ["early", "late"])
-def test_greenlets(library, patched, cluster, tmp_path):
-    """The program is patched before the import or, as in a preloaded worker, after it."""
+def test_blocking_client_works_under_gevent_and_eventlet(library, patched, cluster, tmp_path):
+    """The program is monkey-patched before the import or, as in a preloaded worker, after it."""
     run("greenlets", cluster, tmp_path, library, patched)
 
 
-def test_sigterm_in_the_greenlet_of_a_run(cluster, tmp_path):
-    """The signal used to end only that run, which counted as a success, and the program went on."""
+def test_sigterm_in_the_greenlet_of_a_scheduled_run_stops_the_program(cluster, tmp_path):
+    """The signal must not end only that run, which would count as a success."""
     run("green_sigterm", cluster, tmp_path)
 
 
 @needs_fork
-def test_forks(cluster, tmp_path):
-    """Each child gets its own session, and cannot use or disturb its parent's."""
+def test_forked_child_gets_a_new_session_and_cannot_disturb_the_parent_session(cluster, tmp_path):
     run("forks", cluster, tmp_path)
 
 
 @pytest.mark.skipif(
     (3, 12) <= sys.version_info < (3, 12, 3), reason="this Python cannot start threads that late"
 )
-def test_a_thread_that_outlives_the_main_thread(cluster, tmp_path):
-    """Everything still works there, and a client that only its hold refers to is closed at exit."""
+def test_client_works_in_a_thread_that_outlives_the_main_thread(cluster, tmp_path):
+    """A client that is referenced only by its hold is still closed at exit."""
     run("late_thread", cluster, tmp_path)
     with sync.connect(cluster.hosts) as client:
         assert client.lock("/late/lock").acquire_nowait() is not None
 
 
-def test_telemetry(cluster, tmp_path):
-    """Spans and metrics cover requests, states, lock waits and leadership, without values."""
+def test_spans_and_metrics_cover_requests_states_lock_waits_and_leadership(cluster, tmp_path):
+    """They contain no znode values."""
     run("telemetry", cluster, tmp_path)

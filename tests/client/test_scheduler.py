@@ -1,4 +1,6 @@
-"""No scheduled run starts twice, the history covers every due time, and a clean end loses none."""
+"""No scheduled run starts twice, the history covers every due time, and a clean shutdown loses no
+run.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,7 @@ from tests.support.polling import wait_until
 
 @pytest.fixture
 def slow_replies(cluster):
-    """A claim takes long enough for an ending to fall inside it."""
+    """Delay replies, so that a scheduler can be stopped in the middle of claiming a run."""
     cluster.reply_delay_s = 0.02
 
 
@@ -31,8 +33,12 @@ def slow_replies(cluster):
 @pytest.mark.usefixtures("slow_replies")
 @pytest.mark.parametrize("ending", ["cancel", "block", "crash"])
 @fast_in_virtual_time
-async def test_three_copies_are_replaced_at_every_phase_of_a_run(cluster, wall_clock, ending):
-    """Each ending comes 20 ms later in the second, from before the claim to after the release."""
+async def test_no_run_starts_twice_if_all_schedulers_are_replaced_at_any_phase_of_a_run(
+    cluster, wall_clock, ending
+):
+    """Each replacement comes 20 ms later in the second, from before the claim to after
+    the release.
+    """
     started, finished, copies, dice = [], [], [], random.Random(0)
 
     async def work(run):
@@ -75,8 +81,10 @@ async def test_three_copies_are_replaced_at_every_phase_of_a_run(cluster, wall_c
     "kind", [ValueError, TimeoutError, errors.NoAuthError, asyncio.CancelledError]
 )
 @fast_in_virtual_time
-async def test_a_failure_is_logged_and_recorded(cluster, caplog, kind):
-    """The schedule goes on, even after an error that means something to the scheduler."""
+async def test_failed_run_is_logged_and_recorded(cluster, caplog, kind):
+    """The schedule continues, even after an exception type that the scheduler handles specially
+    itself.
+    """
     failures = [kind("x" * 2_000_000 if kind is ValueError else "x")]
 
     async def work(_):
@@ -96,7 +104,7 @@ async def test_a_failure_is_logged_and_recorded(cluster, caplog, kind):
 @pytest.mark.parametrize("cause", ["shutdown", "timeout", "expiry"])
 @fast_in_virtual_time
 async def test_a_run_that_is_slow_to_stop_overlaps_no_other(cluster, cause):
-    """Its guard stays valid until it has stopped, unless its session has ended."""
+    """The run's guard stays valid until it has stopped, unless its session has expired."""
     steps = []
 
     async def work(run):
@@ -123,8 +131,8 @@ async def test_a_run_that_is_slow_to_stop_overlaps_no_other(cluster, cause):
 
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_permanent_error_is_raised(cluster):
-    """The scheduler logged one warning, and never ran the job."""
+async def test_run_forever_raises_a_permanent_error(cluster):
+    """Otherwise the scheduler would log one warning and never run the job."""
     async with client_of(cluster) as client, asyncio.timeout(10):
         scheduler = Scheduler(client, "/job", every_s=1, acl=[Acl(ALL, "auth", "")])
         with pytest.raises(errors.InvalidAclError):
@@ -162,8 +170,8 @@ async def test_a_result_that_is_permanently_refused_does_not_block_later_runs(cl
 
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_client_runs_one_scheduler_per_path(cluster):
-    """The second would take the first one's run for an abandoned claim, and delete it."""
+async def test_second_scheduler_on_the_same_client_and_path_is_rejected(cluster):
+    """It would mistake the first one's run for an abandoned claim, and delete it."""
     async with copy_of(cluster, lambda run: run.wait_lost()) as client:
         await asyncio.sleep(2)
         with pytest.raises(errors.MisuseError, match="already runs a schedule at /job"):
@@ -173,8 +181,8 @@ async def test_a_client_runs_one_scheduler_per_path(cluster):
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_only_expressions_need_the_extra(cluster, monkeypatch):
-    """An interval works without it and counts from the epoch. The virtual clock starts at 1,000."""
+async def test_only_cron_expressions_need_the_cron_extra_installed(cluster, monkeypatch):
+    """An interval counts from the epoch. The virtual clock starts at 1,000."""
     monkeypatch.setitem(sys.modules, "cronsim", None)
     async with copy_of(cluster, lambda _: asyncio.sleep(0), every_s=90.0) as client:
         await asyncio.sleep(200)
@@ -188,8 +196,7 @@ async def test_only_expressions_need_the_extra(cluster, monkeypatch):
 @pytest.mark.parametrize("after_s", [0.5, 1.5], ids=["idle", "active"])
 @pytest.mark.parametrize("is_outage", [False, True])
 @fast_in_virtual_time
-async def test_it_ends_with_its_client(cluster, after_s, is_outage):
-    """Neither an explicit close nor a shutdown without a cluster leaves a task behind."""
+async def test_scheduler_leaves_no_task_after_its_client_is_closed(cluster, after_s, is_outage):
     async with copy_of(cluster, lambda _: asyncio.Event().wait(), cancels=False) as client:
         await asyncio.sleep(after_s)
         if is_outage:
@@ -212,14 +219,12 @@ async def test_it_ends_with_its_client(cluster, after_s, is_outage):
     ],
 )
 @fast_in_virtual_time
-async def test_bad_options(cluster, name, value):
-    """The error comes at once and names the option."""
+async def test_invalid_option_raises_an_error_that_names_it(cluster, name, value):
     with pytest.raises(errors.BadArgumentsError, match=name):
         Scheduler(client_of(cluster), "/job", **{"every_s": 1, name: value})
 
 
-def test_both_clients_take_the_same_options():
-    """The blocking client repeats the defaults."""
+def test_blocking_and_async_schedulers_have_the_same_options_and_defaults():
     ours, theirs = (
         inspect.signature(it).parameters for it in (Scheduler, sync.SyncClient.scheduler)
     )
@@ -227,8 +232,7 @@ def test_both_clients_take_the_same_options():
 
 
 @pytest.mark.slow
-def test_blocking_function(coord_cluster):
-    """``sys.exit`` ends only its run, and ``cancel`` lets the active run finish."""
+def test_sys_exit_fails_only_one_blocking_run_and_cancel_lets_a_run_finish(coord_cluster):
     seen = []
 
     def work(run):
@@ -251,8 +255,10 @@ def test_blocking_function(coord_cluster):
 @pytest.mark.usefixtures("wall_clock", "slow_replies")
 @pytest.mark.parametrize("is_restarted", [False, True])
 @fast_in_virtual_time
-async def test_a_slow_save_loses_no_run(cluster, caplog, is_restarted):
-    """The run's znode used to be deleted as an abandoned claim while its result was on its way."""
+async def test_run_is_not_marked_lost_while_its_result_is_slow_to_save(
+    cluster, caplog, is_restarted
+):
+    """The run's znode must not be deleted as an abandoned claim in the meantime."""
     seen = set()
 
     async def slow_update(*arguments):
@@ -277,7 +283,7 @@ async def test_a_slow_save_loses_no_run(cluster, caplog, is_restarted):
 
 @pytest.mark.slow
 def test_blocking_runs_share_a_thread_unless_it_hangs(coord_cluster):
-    """A thread for each run used to leave a database connection behind for each."""
+    """A new thread for each run would leak a database connection each time."""
     threads, woken, is_held = [], threading.Event(), []
 
     def work(run):

@@ -1,4 +1,4 @@
-"""One bad copy never stops a scheduled job, and what prevents that costs the job no run."""
+"""One broken scheduler process (a copy) never stops a job, and the safeguards skip no run."""
 
 from __future__ import annotations
 
@@ -40,8 +40,10 @@ def alarm():
 @pytest.mark.parametrize("is_alone", [False, True])
 @pytest.mark.parametrize("expires", [False, True])
 @fast_in_virtual_time
-async def test_a_hung_run_is_left_behind_and_fenced(cluster, caplog, is_alone, expires):
-    """It used to stay ``running``, and every later run was skipped. Waking changes nothing."""
+async def test_hung_run_is_marked_timed_out_and_fenced(cluster, caplog, is_alone, expires):
+    """Otherwise it would stay ``running``, and every later run would be skipped. If it resumes, its
+    record does not change.
+    """
     steps = []
 
     async def work(run):
@@ -77,7 +79,9 @@ async def test_a_hung_run_is_left_behind_and_fenced(cluster, caplog, is_alone, e
 async def test_a_hung_run_keeps_its_hold_for_the_stop_timeout(
     cluster, caplog, is_call, stop_timeout_s
 ):
-    """The scheduler and the client both wait for an executor call, and do so at the same time."""
+    """The scheduler and the client both wait for an executor call, but their waits do not
+    add up.
+    """
     options = {"every_s": 1_001, "max_runtime_s": 2, "stop_timeout_s": stop_timeout_s}
 
     async def work(run):
@@ -97,8 +101,10 @@ async def test_a_hung_run_keeps_its_hold_for_the_stop_timeout(
 
 @pytest.mark.parametrize("has_returned", [False, True])
 @fast_in_virtual_time
-async def test_closing_names_a_call_that_will_delay_the_exit(cluster, caplog, has_returned):
-    """The process hung without a word, long after the run had been abandoned."""
+async def test_close_logs_an_abandoned_executor_call_that_will_delay_the_exit(
+    cluster, caplog, has_returned
+):
+    """Otherwise the process would hang without explanation, long after the run was abandoned."""
     with StuckPool() as pool:
         async with copy_of(cluster, pool.hang, every_s=1_001, max_runtime_s=2):
             await asyncio.sleep(60)
@@ -108,8 +114,9 @@ async def test_closing_names_a_call_that_will_delay_the_exit(cluster, caplog, ha
 
 
 @fast_in_virtual_time
-async def test_a_run_that_stops_at_once_needs_no_stop_timeout(cluster, caplog):
-    """It is not reported as hung."""
+async def test_run_that_stops_at_once_is_not_reported_as_hung_with_a_zero_stop_timeout(
+    cluster, caplog
+):
     async with copy_of(cluster, lambda run: run.wait_lost(), max_runtime_s=0.1, stop_timeout_s=0):
         await asyncio.sleep(5.9)
     assert [(run.status, run.detail) for run in await history(cluster)] == [("timed_out", None)] * 5
@@ -117,8 +124,8 @@ async def test_a_run_that_stops_at_once_needs_no_stop_timeout(cluster, caplog):
 
 
 @fast_in_virtual_time
-async def test_a_long_run_without_a_limit_keeps_its_hold(cluster):
-    """Nothing tells it from a hung one."""
+async def test_long_run_without_max_runtime_keeps_its_hold(cluster):
+    """It cannot be distinguished from a hung run."""
 
     async def work(run):
         await asyncio.sleep(300)
@@ -132,8 +139,8 @@ async def test_a_long_run_without_a_limit_keeps_its_hold(cluster):
 @pytest.mark.slow
 @pytest.mark.parametrize("cancels", [False, True], ids=["shutdown", "cancellation"])
 @fast_in_virtual_time
-async def test_only_a_shutdown_keeps_a_run_beyond_its_limit(cluster, cancels):
-    """A program that has merely cancelled its scheduler may live on for months."""
+async def test_hung_run_keeps_its_hold_beyond_max_runtime_only_during_a_shutdown(cluster, cancels):
+    """A program that has merely cancelled its scheduler may keep running for months."""
 
     async def service():
         options = {"cancels": cancels, "max_runtime_s": 10}
@@ -157,8 +164,12 @@ async def test_only_a_shutdown_keeps_a_run_beyond_its_limit(cluster, cancels):
 @pytest.mark.slow
 @pytest.mark.parametrize("max_runtime_s", [None, 2])
 @fast_in_virtual_time
-async def test_after_a_signal_a_run_keeps_its_hold_for_its_call(cluster, max_runtime_s):
-    """The scheduler, which had yet to be stopped, deleted the znode as that of a failed claim."""
+async def test_after_a_signal_a_run_keeps_its_hold_until_its_executor_call_ends(
+    cluster, max_runtime_s
+):
+    """The scheduler has not been stopped yet, and must not delete the run's znode as a failed
+    claim.
+    """
     signals = []
     signal_check.set(lambda: bool(signals))
 
@@ -178,8 +189,10 @@ async def test_after_a_signal_a_run_keeps_its_hold_for_its_call(cluster, max_run
 @pytest.mark.slow
 @pytest.mark.parametrize("is_call", [False, True], ids=["task", "call"])
 @fast_in_virtual_time
-async def test_runs_that_all_hang_do_not_pile_up(cluster, is_call):
-    """Each may keep a database connection. The only copy must still notice a recovery."""
+async def test_number_of_hung_runs_is_limited_if_every_run_hangs(cluster, is_call):
+    """Each hung run may keep a database connection open. A lone scheduler must still detect a
+    recovery.
+    """
     hung = []
 
     async def work(run):
@@ -197,7 +210,7 @@ async def test_runs_that_all_hang_do_not_pile_up(cluster, is_call):
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_a_pause_ends_when_the_hung_calls_return(cluster, caplog):
+async def test_scheduler_paused_by_hung_runs_resumes_when_their_calls_return(cluster, caplog):
     """The pause would otherwise last about as long as the fault did."""
 
     async def work(run):
@@ -216,8 +229,8 @@ async def test_a_pause_ends_when_the_hung_calls_return(cluster, caplog):
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_a_copy_that_cannot_stop_a_lost_run_skips_nothing_for_others(cluster):
-    """It may start no run itself, and used to record each as skipped if it was the first to ask."""
+async def test_scheduler_stuck_in_a_lost_run_does_not_make_other_schedulers_skip_runs(cluster):
+    """It cannot start a run itself, but must not record due runs as skipped."""
     async with copy_of(cluster, lambda _: ignore_cancellation(woken), ahead_s=0.2) as client:
         with alarm() as woken:
             await asyncio.sleep(1.2)
@@ -229,8 +242,8 @@ async def test_a_copy_that_cannot_stop_a_lost_run_skips_nothing_for_others(clust
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_a_cache_that_stalls_after_a_claim_blocks_no_other_copy(cluster):
-    """The claimed run used to wait for it without a limit."""
+async def test_cache_that_stalls_after_a_claim_does_not_block_other_schedulers(cluster):
+    """The claimed run waits for the client's caches, and that wait must have a timeout."""
     async with copy_of(cluster, succeed, max_delay_s=3, ahead_s=0.2) as client:
         cache = asyncio.create_task(asyncio.Event().wait())
         await asyncio.sleep(0.5)
@@ -251,8 +264,8 @@ async def test_a_cache_that_stalls_after_a_claim_blocks_no_other_copy(cluster):
 @pytest.mark.parametrize("every_s", [1, 60])
 @pytest.mark.parametrize("work", [fail, lambda run: run.wait_lost()], ids=["fails", "times-out"])
 @fast_in_virtual_time
-async def test_a_broken_copy_leaves_the_runs_to_a_healthy_one(cluster, work, every_s, ahead_s):
-    """With its clock ahead, it used to get all of them."""
+async def test_failing_scheduler_leaves_the_runs_to_a_healthy_one(cluster, work, every_s, ahead_s):
+    """Otherwise a failing scheduler whose clock is ahead would claim every run."""
     options = {"every_s": every_s, "max_runtime_s": 0.1}
     async with (
         copy_of(cluster, work, ahead_s=ahead_s, **options),
@@ -265,8 +278,8 @@ async def test_a_broken_copy_leaves_the_runs_to_a_healthy_one(cluster, work, eve
 @pytest.mark.slow
 @pytest.mark.parametrize("ahead_s", [0, 0.2])
 @fast_in_virtual_time
-async def test_a_healthy_copy_that_starts_after_a_failure_gets_the_next_run(cluster, ahead_s):
-    """It used to wait exactly as long as the broken copy, which could cost a daily job a day."""
+async def test_healthy_scheduler_that_starts_after_a_failure_gets_the_next_run(cluster, ahead_s):
+    """If it delayed its claim as long as the failing one, a daily job could lose another day."""
     async with copy_of(cluster, fail, every_s=600, ahead_s=ahead_s):
         await asyncio.sleep(300)
         async with copy_of(cluster, succeed, every_s=600):
@@ -277,8 +290,8 @@ async def test_a_healthy_copy_that_starts_after_a_failure_gets_the_next_run(clus
 @pytest.mark.slow
 @pytest.mark.parametrize("broken", [1, 3])
 @fast_in_virtual_time
-async def test_a_copy_that_has_recovered_gets_the_runs_back(cluster, broken):
-    """While all copies fail, they take turns and every run starts."""
+async def test_scheduler_that_has_recovered_gets_the_runs_back(cluster, broken):
+    """While all schedulers fail, they take turns and every run starts."""
     recovery_ms = now_ms() + 20_000
 
     async def work(run):
@@ -299,10 +312,10 @@ async def test_a_copy_that_has_recovered_gets_the_runs_back(cluster, broken):
     [(1, 60, 0, 0), (1, 1, 0, 0), (1, 60, 0, 0.9), (60, 1, 4, 0), (600, 60, 0, 1), (60, 60, 99, 0)],
 )
 @fast_in_virtual_time
-async def test_the_only_copy_loses_no_run_by_failing(
+async def test_lone_scheduler_starts_every_run_despite_failures(
     cluster, every_s, max_delay_s, ahead_s, duration_s
 ):
-    """Its runs start a little late, and on time again after a success."""
+    """After a failure its runs start slightly late, and after a success they are on time again."""
     pattern, late = [False] * 5 + [True] * 10, []
 
     async def work(run):
@@ -320,7 +333,7 @@ async def test_the_only_copy_loses_no_run_by_failing(
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_a_copy_that_each_run_crashes_leaves_the_runs_to_a_healthy_one(cluster):
+async def test_scheduler_that_crashes_on_every_run_leaves_the_runs_to_a_healthy_one(cluster):
     """Its supervisor restarts it under a new name, without a memory of the failure."""
 
     async def restart_forever():

@@ -1,4 +1,4 @@
-"""A job's history is kept whole, at a cost for each run that does not depend on its length."""
+"""A job's history is complete, and the cost of a run does not depend on the history's length."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def stored_entries(cluster):
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_the_cost_of_a_run_does_not_grow_with_keep():
-    """Each run used to rewrite all entries twice, which displaced the cluster's own history."""
+async def test_bytes_and_requests_per_run_do_not_grow_with_the_keep_option():
+    """Rewriting all entries for each run would push other changes out of the cluster's history."""
     costs = []
     for keep in (30, 1_000):
         cluster = MemoryCluster()
@@ -61,8 +61,8 @@ async def test_the_cost_of_a_run_does_not_grow_with_keep():
     ),
 )
 @fast_in_virtual_time
-async def test_the_history_has_the_last_entries(cluster, keeps):
-    """It has ``keep`` of them at every moment, and stores few more, also after a change."""
+async def test_history_always_has_the_last_keep_entries(cluster, keeps):
+    """Fewer than 20 extra entries are stored, even after ``keep`` changes."""
     for keep in keeps:
         async with copy_of(cluster, succeed, keep=keep):
             await asyncio.sleep(keep + 0.5)
@@ -76,8 +76,7 @@ async def test_the_history_has_the_last_entries(cluster, keeps):
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_late_result_reaches_an_old_entry(cluster):
-    """The run was considered lost while other copies went on."""
+async def test_late_result_updates_an_old_entry_that_was_marked_lost(cluster):
     woken = asyncio.Event()
     async with copy_of(cluster, lambda _: ignore_cancellation(woken)) as client:
         await asyncio.sleep(1.5)
@@ -95,8 +94,7 @@ async def test_a_late_result_reaches_an_old_entry(cluster):
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_long_run_keeps_its_place_among_overlapping_ones(cluster):
-    """Its entry is older than some that have been archived before it."""
+async def test_history_stays_in_order_if_a_long_run_ends_after_newer_ones_are_archived(cluster):
     durations = iter([45])
     async with copy_of(cluster, lambda _: asyncio.sleep(next(durations, 0)), allow_overlap=True):
         await asyncio.sleep(40.5)
@@ -108,8 +106,8 @@ async def test_a_long_run_keeps_its_place_among_overlapping_ones(cluster):
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_deleting_the_history_resets_it(cluster):
-    """Messages advise this, and do not mention the archive."""
+async def test_deleting_the_history_znode_also_resets_the_archive(cluster):
+    """Error messages advise deleting that znode, and do not mention the archive."""
     async with copy_of(cluster, succeed) as client:
         await asyncio.sleep(50.5)
         await client.delete("/job/history")
@@ -122,8 +120,10 @@ async def test_deleting_the_history_resets_it(cluster):
 @pytest.mark.parametrize("path", ["/job/history", "/job"])
 @pytest.mark.parametrize("asks", [False, True])
 @fast_in_virtual_time
-async def test_a_job_goes_on_right_after_a_reset(cluster, path, asks):
-    """Its copies slept on, so a run that was due soon was dropped, and a request found no job."""
+async def test_job_continues_immediately_after_its_history_or_path_is_deleted(cluster, path, asks):
+    """If the schedulers kept sleeping, a run that is due soon would be dropped, and ``run_now``
+    would find no job.
+    """
     async with copy_of(cluster, succeed, every_s=600) as client:
         await asyncio.sleep(785)
         await client.delete(path, recursive=True)
@@ -137,8 +137,10 @@ async def test_a_job_goes_on_right_after_a_reset(cluster, path, asks):
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("clocks", [(-2, 0), (0, -2), (0, 2), (2, 0)])
 @fast_in_virtual_time
-async def test_a_reset_repeats_no_run(cluster, clocks):
-    """The copy with the slower clock began the new history before the run that had just ended."""
+async def test_deleting_the_history_does_not_repeat_a_run(cluster, clocks):
+    """A scheduler with a slower clock must not start the new history before the run that has just
+    ended.
+    """
     dues = []
 
     async def work(run):
@@ -156,7 +158,9 @@ async def test_a_reset_repeats_no_run(cluster, clocks):
 @pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_job_resumes_after_many_runs_with_clocks_that_were_ahead(cluster):
-    """The gap that shows the jump has left the recent entries by then."""
+    """When the clocks are corrected, the gap that reveals their jump is no longer among the recent
+    entries.
+    """
     started, ahead_s = [], 0
 
     async def work(run):
@@ -174,7 +178,7 @@ async def test_a_job_resumes_after_many_runs_with_clocks_that_were_ahead(cluster
 
 
 async def test_the_archive_has_the_jobs_acl_below_a_chroot(coord_cluster):
-    """The ACL gives no right to create children, which a job's znodes never needed."""
+    """The ACL lacks the CREATE permission, which a job's znodes do not need."""
     acl = [Acl(READ | WRITE, "world", "anyone")]
     async with connect(coord_cluster.hosts) as client:
         await client.create("/app")

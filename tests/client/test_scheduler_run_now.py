@@ -1,4 +1,4 @@
-"""A request for a run starts one run, or is withdrawn with an error that says why."""
+"""``run_now`` starts one run, or withdraws its request and raises an error with the reason."""
 
 from __future__ import annotations
 
@@ -20,15 +20,17 @@ HOUR = {"every_s": 3_600}
 
 
 def job(client):
-    """The job, as a program sees it that does not run it."""
+    """Return a scheduler for the job, as used by a program that does not run it."""
     return Scheduler(client, "/job", **HOUR)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock", "for_hours")
 @fast_in_virtual_time
-async def test_each_request_starts_one_run_and_the_schedule_goes_on(cluster):
-    """The first request comes while the copies are starting, and the next in the same second."""
+async def test_each_run_now_starts_one_run_and_the_schedule_continues(cluster):
+    """The first request comes while the schedulers are starting, and the next in the same
+    second.
+    """
     tokens = []
 
     async def work(run):
@@ -47,8 +49,8 @@ async def test_each_request_starts_one_run_and_the_schedule_goes_on(cluster):
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_requests_displace_no_due_run(cluster):
-    """If every second has a run, the next one answers the request."""
+async def test_run_now_does_not_displace_a_scheduled_run(cluster):
+    """If a run is due every second, the next scheduled run satisfies the request."""
     async with copy_of(cluster, succeed) as client:
         for _ in range(10):
             await asyncio.sleep(0.7)
@@ -59,8 +61,8 @@ async def test_requests_displace_no_due_run(cluster):
 @pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_concurrent_callers_share_a_run_even_if_the_first_gives_up(cluster):
-    """They wait for the active run to end."""
+async def test_concurrent_run_now_calls_share_a_run_even_if_the_first_times_out(cluster):
+    """The shared run starts after the active run has ended."""
     async with copy_of(cluster, lambda _: asyncio.sleep(20), **HOUR) as client:
         await job(client).run_now()
         first = asyncio.create_task(job(client).run_now(5))
@@ -76,8 +78,7 @@ async def test_concurrent_callers_share_a_run_even_if_the_first_gives_up(cluster
 
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_request_does_not_wait_if_runs_may_overlap(cluster):
-    """The first run is still active."""
+async def test_run_now_does_not_wait_for_the_active_run_with_allow_overlap(cluster):
     async with copy_of(cluster, lambda run: run.wait_lost(), allow_overlap=True, **HOUR) as client:
         await job(client).run_now()
         await job(client).run_now()
@@ -87,8 +88,10 @@ async def test_a_request_does_not_wait_if_runs_may_overlap(cluster):
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("is_cancelled", [False, True])
 @fast_in_virtual_time
-async def test_a_request_that_no_copy_takes_never_runs(cluster, is_cancelled):
-    """A copy that starts later must not find it, although the caller's session is still open."""
+async def test_run_now_that_times_out_or_is_cancelled_never_starts_a_run(cluster, is_cancelled):
+    """A scheduler that starts later must not find the request, although the caller's session is
+    still open.
+    """
     async with copy_of(cluster, succeed, **HOUR):
         await asyncio.sleep(1)
     async with client_of(cluster) as client:
@@ -104,8 +107,7 @@ async def test_a_request_that_no_copy_takes_never_runs(cluster, is_cancelled):
 
 
 @fast_in_virtual_time
-async def test_a_request_creates_no_job(cluster):
-    """A mistyped path is named as such."""
+async def test_run_now_on_a_missing_job_raises_and_creates_nothing(cluster):
     async with client_of(cluster) as client:
         with pytest.raises(errors.NoNodeError, match="there is no cron job at /job"):
             await job(client).run_now()
@@ -115,8 +117,8 @@ async def test_a_request_creates_no_job(cluster):
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("fault", ["expiry", "outage"])
 @fast_in_virtual_time
-async def test_a_waiting_request_and_a_fault(cluster, fault):
-    """It outlives its session. Without a cluster, the caller cannot know what became of it."""
+async def test_pending_run_now_survives_an_expiry_and_times_out_in_an_outage(cluster, fault):
+    """In an outage the outcome is unknown, so the error is not definite."""
     async with (
         copy_of(cluster, lambda _: asyncio.sleep(10), **HOUR),
         client_of(cluster) as client,
@@ -137,8 +139,8 @@ async def test_a_waiting_request_and_a_fault(cluster, fault):
 
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
-async def test_a_broken_copy_takes_a_request_only_if_it_is_alone(cluster):
-    """An operator's second try goes to another copy."""
+async def test_failing_scheduler_serves_run_now_only_if_it_is_the_only_one(cluster):
+    """An operator's second attempt should go to another scheduler."""
     async with copy_of(cluster, fail, identity="broken", **HOUR) as client:
         hosts = [(await job(client).run_now()).host for _ in range(2)]
         async with copy_of(cluster, succeed, identity="healthy", **HOUR):
@@ -150,8 +152,8 @@ async def test_a_broken_copy_takes_a_request_only_if_it_is_alone(cluster):
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("keep", [1, 50])
 @fast_in_virtual_time
-async def test_copies_that_all_fail_take_requests_in_turns(cluster, keep):
-    """Their waits were equal between two due times, so one that had recovered got no request."""
+async def test_schedulers_that_all_fail_serve_run_now_in_turns(cluster, keep):
+    """Otherwise a scheduler that has recovered might never get a request."""
     async with contextlib.AsyncExitStack() as stack:
         for name in "abc":
             copy = copy_of(cluster, fail, identity=name, keep=keep, **HOUR)
@@ -166,8 +168,12 @@ async def test_copies_that_all_fail_take_requests_in_turns(cluster, keep):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("permissions", [READ, READ | CREATE])
-async def test_a_caller_with_too_few_permissions(coord_cluster, permissions):
-    """One that could not delete its request was told that it had been withdrawn."""
+async def test_run_now_reports_the_true_outcome_without_create_or_delete_permission(
+    coord_cluster, permissions
+):
+    """A caller that cannot delete its request must not get an error claiming that it was
+    withdrawn.
+    """
     async with connect(coord_cluster.hosts) as client:
         await client.create("/job", b"coord recipe cron")
         await client.create("/job/history", History("@every 3600s", "UTC").encode())
@@ -181,8 +187,7 @@ async def test_a_caller_with_too_few_permissions(coord_cluster, permissions):
             assert not raised.value.definite
 
 
-def test_blocking_client(coord_cluster):
-    """One object can run the job on one thread, and ask for a run on another."""
+def test_blocking_run_now_works_while_another_thread_runs_the_same_scheduler(coord_cluster):
     seen = []
     with sync.connect(coord_cluster.hosts) as client:
         scheduler = client.scheduler("/job", cron="@yearly", identity="me", drain_s=60)

@@ -58,9 +58,10 @@ def running(command, cluster, folder, **options):
 
 
 @pytest.mark.parametrize("example", SERVERS)
-async def test_example_recovers(example, stopped, tmp_path):
-    """From a start without a cluster, an outage, an expiry and a recursive delete. It then stops
-    during an outage."""
+async def test_example_service_recovers_from_outages_expiry_and_deleted_znodes(
+    example, stopped, tmp_path
+):
+    """It starts without a cluster, and finally stops cleanly during an outage."""
     cluster, listener = stopped, socket.create_server(("127.0.0.1", 0))
     http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -102,7 +103,7 @@ async def test_example_recovers(example, stopped, tmp_path):
 
 
 def test_elect_again_waits_for_the_cluster(stopped, tmp_path):
-    """It says why it waits, and runs the command when the cluster is up."""
+    """It prints why it is waiting, and runs the command when the cluster is up."""
     command = "coord elect --again --timeout 0.5 /job echo elected"
     with running(command, stopped, tmp_path) as process:
         assert "still trying" in process.stdout.readline()

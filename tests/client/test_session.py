@@ -1,4 +1,6 @@
-"""The session machine without I/O: exactly-once, order, deadlines, heartbeats."""
+"""The client's session state machine, without I/O: exactly-once writes, order, deadlines and
+heartbeats.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ STEPS = st.lists(
 
 
 class Story:
-    """Plays steps on a world and keeps what the caller knows."""
+    """Runs steps on a ``World`` and records the outcomes that callers see."""
 
     def __init__(self) -> None:
         self.world = attached()
@@ -52,7 +54,7 @@ class Story:
         self.cancelled: set[bytes] = set()
 
     def finish(self) -> None:
-        """Heal; then show that new writes work."""
+        """Reconnect and drain all requests, then do the same for three new writes."""
         self.world.settle()
         self.play("submit", 3)
         self.world.settle()
@@ -97,10 +99,10 @@ class Story:
 @given(STEPS)
 @example([("submit", 1), ("serve", 1), ("reconnect", 1), ("expire", 1)])
 @example([("submit", 1), ("serve", 1), ("expire", 1)])
-def test_every_write_happens_once_in_order_and_its_caller_knows(steps: list[Any]) -> None:
-    """Whatever is cut, refused, expired and cancelled: no write is applied twice, what was
-    applied keeps the order of submission, success means applied, a definite failure means not
-    applied, and every call is answered in the end."""
+def test_writes_are_applied_at_most_once_and_in_order_under_random_faults(steps: list[Any]) -> None:
+    """Every call completes. Success means that the write was applied, and a definite error means
+    that it was not.
+    """
     story = Story()
     for step, count in steps:
         story.play(step, count)
@@ -125,7 +127,7 @@ def test_every_write_happens_once_in_order_and_its_caller_knows(steps: list[Any]
 @pytest.mark.slow
 @given(STEPS)
 def test_without_expiry_every_write_succeeds(steps: list[Any]) -> None:
-    """Cuts and transient refusals alone never surface."""
+    """Connection losses and transient rejections alone never reach the caller."""
     story = Story()
     for step, count in steps:
         if step not in {"expire", "cancel"}:
@@ -137,8 +139,8 @@ def test_without_expiry_every_write_succeeds(steps: list[Any]) -> None:
 
 
 @given(STEPS)
-def test_no_result_is_dropped_that_is_still_wanted(steps: list[Any]) -> None:
-    """``acked`` never covers a write whose answer has not come: results cannot be lost."""
+def test_acked_never_covers_a_write_whose_reply_has_not_arrived(steps: list[Any]) -> None:
+    """The server discards the results of acknowledged writes."""
     story = Story()
     for step, count in steps:
         if step != "expire":
@@ -154,7 +156,7 @@ def test_no_result_is_dropped_that_is_still_wanted(steps: list[Any]) -> None:
 
 
 def attached(**settings: Any) -> World:
-    """A world whose machine is attached."""
+    """Return a ``World`` whose session is attached."""
     world = World(**settings)
     world.connect()
     world.serve(2)
@@ -164,7 +166,6 @@ def attached(**settings: Any) -> World:
 
 
 def test_first_bytes_are_hello_and_connect() -> None:
-    """A connection opens with the protocol's hello, then asks for a session."""
     session = Session(SessionSettings(timeout_ms=7_000, client_name="me"), lambda: 0.0, print)
     session.opened(0)
     ((_, request, _, _),) = NativeCodec().feed(b"".join(session.take_output(0)))
@@ -173,8 +174,7 @@ def test_first_bytes_are_hello_and_connect() -> None:
     assert session.state is ConnectionState.SUSPENDED
 
 
-def test_nothing_is_sent_before_the_attach() -> None:
-    """Requests wait for the session."""
+def test_requests_are_not_sent_until_the_session_is_attached() -> None:
     world = World()
     world.submit(b"1")
     world.connect()
@@ -185,8 +185,7 @@ def test_nothing_is_sent_before_the_attach() -> None:
     assert len(world.to_server) == 1
 
 
-def test_reattach_names_the_session_and_the_last_revision() -> None:
-    """The next connection presents id, secret and the greatest revision seen."""
+def test_reconnect_sends_the_session_id_secret_and_last_revision() -> None:
     world = attached()
     world.submit(b"1")
     world.flush()
@@ -200,8 +199,7 @@ def test_reattach_names_the_session_and_the_last_revision() -> None:
     assert request == rq.Connect(session_id, SECRET, 10_000, world.server.revision, "")
 
 
-def test_window_is_bounded_and_moves_with_answers() -> None:
-    """256 writes leave; the next leaves when the first is answered."""
+def test_at_most_256_writes_are_in_flight_and_each_reply_admits_one_more() -> None:
     world = attached()
     for number in range(300):
         world.submit(b"%d" % number)
@@ -214,8 +212,7 @@ def test_window_is_bounded_and_moves_with_answers() -> None:
     assert world.session.acked == 1
 
 
-def test_read_behind_waiting_writes_keeps_its_position() -> None:
-    """A session's requests leave in the order they were made, reads included."""
+def test_read_does_not_overtake_queued_writes() -> None:
     world = attached()
     for number in range(257):
         world.submit(b"%d" % number)
@@ -225,9 +222,10 @@ def test_read_behind_waiting_writes_keeps_its_position() -> None:
     assert len(world.to_server) == 256
 
 
-def test_refused_writes_go_back_and_are_numbered_afresh() -> None:
-    """After a refusal nothing is sent until all that was in flight has come back and the pause is
-    over; then the same numbers are used again, on the same connection."""
+def test_rejected_writes_are_resent_in_order_with_the_same_sequence_numbers() -> None:
+    """Nothing is sent until all writes in flight have been answered and the backoff has passed. The
+    connection stays the same.
+    """
     world = attached()
     assert world.connection is not None
     world.connection.refusals = 1
@@ -252,8 +250,8 @@ def test_refused_writes_go_back_and_are_numbered_afresh() -> None:
     assert all(outcome.reply is not None for outcome in outcomes)
 
 
-def test_gap_without_a_refusal_means_attach_again() -> None:
-    """If the server misses a write that was sent, the machine attaches to learn the truth."""
+def test_unexpected_sequence_gap_causes_a_reconnect() -> None:
+    """The handshake shows which writes the server has applied."""
     world = attached()
     outcome = world.submit(b"1")
     world.flush()
@@ -268,8 +266,8 @@ def test_gap_without_a_refusal_means_attach_again() -> None:
 
 
 @pytest.mark.parametrize("error", [SessionExpiredError, SessionMovedError])
-def test_a_write_that_is_refused_with_its_session_gets_its_real_outcome(error) -> None:
-    """An earlier copy of the write may have been applied, so the refusal is not its result."""
+def test_write_rejected_for_an_expired_or_moved_session_gets_its_real_result(error) -> None:
+    """An earlier copy of the write may have been applied, so the rejection is not its result."""
     world = attached()
     outcome = world.submit(b"1")
     world.flush()
@@ -286,8 +284,10 @@ def test_a_write_that_is_refused_with_its_session_gets_its_real_outcome(error) -
 
 
 @pytest.mark.parametrize("code", [-8, -114, -203, -6])
-def test_number_of_a_malformed_write_may_be_unused(code: int) -> None:
-    """Whether the refusal used the number shows in what comes next; either way writes go on."""
+def test_later_writes_succeed_if_a_rejected_write_did_not_use_its_sequence_number(
+    code: int,
+) -> None:
+    """The error for a malformed write does not show whether the server consumed the number."""
     world = attached()
     outcome = world.submit(b"0")
     world.flush()
@@ -302,8 +302,7 @@ def test_number_of_a_malformed_write_may_be_unused(code: int) -> None:
     assert world.server.applied == [b"1"]
 
 
-def test_service_may_ask_for_a_wider_drift_bound() -> None:
-    """The greater of the two bounds counts."""
+def test_client_adopts_a_greater_clock_drift_bound_from_the_server() -> None:
     world = World(drift_ppm=1_000)
     world.session.opened(0)
     body = (7, SECRET, 1, 10_000, 0, {"drift_ppm": 20_000})
@@ -312,8 +311,7 @@ def test_service_may_ask_for_a_wider_drift_bound() -> None:
     assert world.session.hold_until_ms == 10_000 - 201
 
 
-def test_server_that_forgot_answered_writes_is_refused() -> None:
-    """A last seq below what was answered breaks the protocol: another node must serve us."""
+def test_server_that_lacks_an_acknowledged_write_causes_a_protocol_error() -> None:
     world = attached()
     world.submit(b"1")
     world.flush()
@@ -327,8 +325,8 @@ def test_server_that_forgot_answered_writes_is_refused() -> None:
         world.deliver()
 
 
-def test_deadlines_are_exact() -> None:
-    """An operation fails at its deadline, not before, and the machine says when to wake it."""
+def test_operation_times_out_exactly_at_its_deadline() -> None:
+    """``wake_at_ms`` is the earliest pending deadline."""
     world = World()
     late, early = world.submit(b"1", 500), world.submit(b"2", 200)
     assert world.session.wake_at_ms == world.now_ms + 200
@@ -341,8 +339,7 @@ def test_deadlines_are_exact() -> None:
     assert world.session.wake_at_ms == world.now_ms + 300
 
 
-def test_timed_out_write_in_flight_is_in_doubt() -> None:
-    """It was sent: it may happen, and the error says so."""
+def test_timeout_of_a_write_in_flight_is_not_definite() -> None:
     world = attached()
     outcome = world.submit(b"1", 100)
     world.flush()
@@ -352,8 +349,7 @@ def test_timed_out_write_in_flight_is_in_doubt() -> None:
     assert not outcome.error.definite
 
 
-def test_write_known_to_be_unapplied_times_out_definitely() -> None:
-    """After an attach that shows it was not applied, there is no doubt any more."""
+def test_timeout_is_definite_after_a_reconnect_shows_the_write_was_not_applied() -> None:
     world = attached()
     outcome = world.submit(b"1", 100)
     world.flush()
@@ -368,8 +364,7 @@ def test_write_known_to_be_unapplied_times_out_definitely() -> None:
     assert outcome.error.definite
 
 
-def test_heartbeats_leave_every_third_of_the_timeout() -> None:
-    """Pings are asked for by wake_at_ms and bypass everything that waits."""
+def test_heartbeats_are_sent_every_third_of_the_session_timeout() -> None:
     world = attached()
     start_ms = world.now_ms
     sent_ms = []
@@ -384,7 +379,9 @@ def test_heartbeats_leave_every_third_of_the_timeout() -> None:
 
 
 def drop_time(world: World, *, answered: type[rq.Request]) -> int:
-    """Milliseconds until the machine leaves a node that answers only one kind of request."""
+    """Return the milliseconds until the session drops a server that answers only one kind of
+    request.
+    """
     start_ms = world.now_ms
     while world.session.drop_reason is None:
         world.now_ms = max(world.now_ms, world.session.wake_at_ms)
@@ -398,8 +395,7 @@ def drop_time(world: World, *, answered: type[rq.Request]) -> int:
     return world.now_ms - start_ms
 
 
-def test_frozen_node_is_probed_and_left() -> None:
-    """It owes an answer and says nothing: one question that needs no leader, then it is left."""
+def test_unresponsive_server_is_probed_and_then_dropped() -> None:
     world = attached(probe_ms=300)
     world.read()
     world.flush()
@@ -408,8 +404,8 @@ def test_frozen_node_is_probed_and_left() -> None:
     assert world.session.drop_reason == "no response from the server for 600 ms"
 
 
-def test_a_distant_node_has_time_to_answer_a_probe() -> None:
-    """A client 320 ms from its server left it at every heartbeat."""
+def test_probe_timeout_allows_for_the_round_trip_time() -> None:
+    """Otherwise a client 320 ms from its server would drop the connection at every heartbeat."""
     world = World()
     world.connect()
     world.tick(320)
@@ -421,8 +417,8 @@ def test_a_distant_node_has_time_to_answer_a_probe() -> None:
     assert 300 + 320 < drop_time(world, answered=rq.Close) < 1_500
 
 
-def test_a_probe_has_time_to_follow_a_large_write() -> None:
-    """The write takes 1.5 s at 5 Mbit/s. The client used to leave and send it again."""
+def test_probe_timeout_allows_for_the_upload_of_a_large_write() -> None:
+    """The write takes 1.5 s at 5 Mbit/s. Dropping the connection earlier would only resend it."""
     world = attached()
     world.submit(bytes(900_000))
     world.flush()
@@ -430,8 +426,8 @@ def test_a_probe_has_time_to_follow_a_large_write() -> None:
     assert 1_500 < drop_time(world, answered=rq.Close) < 4_000
 
 
-def test_a_probe_writes_no_tree() -> None:
-    """It comes just when the node is slow; what it has applied waits for a better moment."""
+def test_probe_does_not_make_the_server_flush_its_store() -> None:
+    """A probe arrives when the server is already slow."""
     single = Single()
     single.client().call(create("/a"))
     world = attached(probe_ms=300)
@@ -451,15 +447,15 @@ def test_a_probe_writes_no_tree() -> None:
     assert single.store.machine.flushes == flushes
 
 
-def test_frozen_node_is_noticed_by_an_idle_client() -> None:
-    """The heartbeat that stays unanswered starts the probing."""
+def test_idle_client_detects_an_unresponsive_server() -> None:
+    """An unanswered heartbeat starts the probing."""
     world = attached(probe_ms=300)
 
     assert drop_time(world, answered=rq.Close) == 3_333 + 600
 
 
-def test_slow_node_that_answers_probes_is_believed_until_the_session_is_at_risk() -> None:
-    """A node cut off from the leader confirms no heartbeat: left with a third in hand."""
+def test_server_that_answers_only_probes_is_dropped_after_two_thirds_of_the_timeout() -> None:
+    """A server that is cut off from the leader answers probes, but confirms no heartbeat."""
     world = attached()
     world.read()
     world.flush()
@@ -468,8 +464,8 @@ def test_slow_node_that_answers_probes_is_believed_until_the_session_is_at_risk(
     assert world.session.drop_reason == "no heartbeat was confirmed for 6666 ms"
 
 
-def test_patience_doubles_from_node_to_node() -> None:
-    """If nodes one after the other look frozen, it is the load: each gets twice as long."""
+def test_probe_timeout_doubles_with_each_unresponsive_server() -> None:
+    """If one server after another seems frozen, the likely cause is load."""
     world = attached(probe_ms=300)
     times = []
     for _ in range(5):
@@ -484,8 +480,7 @@ def test_patience_doubles_from_node_to_node() -> None:
     assert times == [600, 900, 1_500, 2_700, 5_100]
 
 
-def test_asking_after_a_quiet_time_starts_the_patience_afresh() -> None:
-    """A node is not suspected for having said nothing while nothing was asked."""
+def test_probe_timer_starts_at_the_first_request_after_an_idle_period() -> None:
     world = attached(probe_ms=300)
     world.tick(2_000)
     world.read()
@@ -495,7 +490,6 @@ def test_asking_after_a_quiet_time_starts_the_patience_afresh() -> None:
 
 
 def test_unanswered_attach_drops_the_connection() -> None:
-    """A node that accepts and says nothing is given up."""
     world = World(attach_ms=700)
     world.connect()
     assert world.session.wake_at_ms == world.now_ms + 700
@@ -509,8 +503,8 @@ def test_unanswered_attach_drops_the_connection() -> None:
     ("leaders", "waits_ms"),
     [((1, 1, None, 0), [1_500, 5_000, 1_500, 1_500]), ((None, 0, 1), [1_500] * 3)],
 )
-def test_only_a_busy_cluster_gets_longer_for_a_handshake(leaders, waits_ms):
-    """A server reports its leader, has none (0), or is frozen (None)."""
+def test_handshake_timeout_grows_only_for_servers_that_report_a_leader(leaders, waits_ms):
+    """Each server in turn reports a leader (1), has none (0), or is frozen (None)."""
     session, now_ms, waited_ms = World(timeout_ms=10_000).session, 0, []
     session.cluster = "ours"
     for leader in leaders:
@@ -527,7 +521,7 @@ def test_only_a_busy_cluster_gets_longer_for_a_handshake(leaders, waits_ms):
 
 
 def test_a_slow_handshake_is_followed_by_an_early_heartbeat():
-    """The client left the server before its first heartbeat was due."""
+    """Otherwise the client would drop the server before the first heartbeat was due."""
     world = World(timeout_ms=4_000)
     world.connect()
     world.now_ms += 1_400
@@ -540,8 +534,7 @@ def test_a_slow_handshake_is_followed_by_an_early_heartbeat():
         world.flush()
 
 
-def test_hold_counts_from_the_send_time_of_what_was_confirmed() -> None:
-    """An attach confirms from when CONNECT left, a heartbeat from when it left."""
+def test_hold_deadline_counts_from_the_send_time_of_the_connect_or_heartbeat() -> None:
     world = World(timeout_ms=10_000, drift_ppm=1_000)
     world.connect()
     sent_ms = world.now_ms
@@ -560,7 +553,9 @@ def test_hold_counts_from_the_send_time_of_what_was_confirmed() -> None:
 
 
 def test_a_hold_ends_within_the_timeout_that_the_server_granted() -> None:
-    """With a longer one, the client would keep a lock that the cluster has given to another."""
+    """With the longer timeout that it requested, the client would keep a lock that the cluster has
+    granted to another client.
+    """
     world = World(timeout_ms=10_000, drift_ppm=1_000)
     world.session.opened(0)
 
@@ -569,8 +564,7 @@ def test_a_hold_ends_within_the_timeout_that_the_server_granted() -> None:
     assert 0 < world.session.hold_until_ms < 4_000
 
 
-def test_hold_outlives_the_connection_and_not_the_session() -> None:
-    """A lost connection leaves the hold; an expiry ends it."""
+def test_hold_deadline_survives_a_connection_loss_but_not_an_expiry() -> None:
     world = attached()
     until_ms = world.session.hold_until_ms
     world.disconnect()
@@ -584,8 +578,7 @@ def test_hold_outlives_the_connection_and_not_the_session() -> None:
     assert world.session.hold_until_ms == 0
 
 
-def test_request_that_cannot_be_encoded_costs_no_seq() -> None:
-    """A frame above the limit fails its caller only; the next write takes its number."""
+def test_oversized_request_fails_without_using_a_sequence_number() -> None:
     world = attached()
     huge = Outcome()
     parts = tuple(rq.Set("/x", bytes(900_000), -1) for _ in range(3))
@@ -600,8 +593,7 @@ def test_request_that_cannot_be_encoded_costs_no_seq() -> None:
     assert world.server.last_seq == 1
 
 
-def test_bounds_and_misuse_are_refused_at_once() -> None:
-    """A full queue, a closed machine and a write without session are told to the caller."""
+def test_submit_raises_if_the_queue_is_full_or_the_session_is_absent_or_closed() -> None:
     world = World(waiting_max=1)
     world.submit(b"1")
     with pytest.raises(OverloadedError):
@@ -616,8 +608,7 @@ def test_bounds_and_misuse_are_refused_at_once() -> None:
 
 
 @given(st.integers(1, 7))
-def test_answers_split_anywhere_are_understood(size: int) -> None:
-    """The stream may arrive in pieces of any size."""
+def test_replies_are_decoded_from_chunks_of_any_size(size: int) -> None:
     world = attached()
     outcomes = [world.submit(b"%d" % number) for number in range(3)]
     world.flush()

@@ -16,8 +16,8 @@ def world():
     return world
 
 
-def test_a_write_that_is_cancelled_just_before_its_resend_leaves_the_write_window(world):
-    """The window would otherwise fill up behind it."""
+def test_write_cancelled_just_before_its_resend_does_not_block_later_writes(world):
+    """If it stayed in the window of writes in flight, the window would fill up behind it."""
     applied = world.submit(b"applied")
     world.flush()
     world.serve(len(world.to_server))

@@ -55,7 +55,7 @@ def stop(process, number=signal.SIGTERM):
     ["run", "blocking", "asyncio.run", "thread", "thread-after-main", "pool-block", "passed-on"],
 )
 def test_sigterm_ends_the_session(cluster, style):
-    """The election used to have no leader until the session expired."""
+    """Otherwise the election would have no leader until the session expired."""
     with candidate(cluster.hosts, style, f"/{style}") as process:
         assert process.stdout.readline() == "leading\n"
         assert stop(process) == (0, "")
@@ -68,8 +68,8 @@ def test_sigterm_ends_the_session(cluster, style):
 @pytest.mark.parametrize(
     "style", ["joined", "joined-passed-on", "draining", "watching", "pool", "inner-pool"]
 )
-def test_work_finishes_its_step(cluster, style):
-    """The hold was released under the thread, or the thread lost the use of the cluster."""
+def test_work_in_a_thread_can_finish_after_sigterm(cluster, style):
+    """Until then, the hold must be kept and the client must stay usable."""
     with candidate(cluster.hosts, style, f"/{style}") as process:
         assert process.stdout.readline() == "leading\n"
         process.terminate()
@@ -82,16 +82,16 @@ def test_work_finishes_its_step(cluster, style):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("style", ["next-in-line", "nested-in-line"])
-def test_a_hold_granted_after_sigterm_is_told_to_stop(cluster, style):
-    """Its work ran until SIGKILL."""
+def test_work_of_a_hold_granted_after_sigterm_is_stopped_too(cluster, style):
+    """Otherwise it would run until SIGKILL."""
     with candidate(cluster.hosts, style, f"/{style}") as process:
         assert process.stdout.readline() == "leading\n"
         assert stop(process) == (0, "")
 
 
 @pytest.mark.integration
-def test_a_job_that_fails_while_its_client_closes_uses_its_attempt(cluster):
-    """Without a signal the failure is the job's own, and must lead to a dead letter."""
+def test_job_failure_while_the_client_closes_counts_as_an_attempt(cluster):
+    """Without a signal, the job itself is at fault and must become a dead letter."""
 
     def work(job):
         with job:
@@ -112,8 +112,8 @@ def test_a_job_that_fails_while_its_client_closes_uses_its_attempt(cluster):
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 0), (signal.SIGINT, -2)])
-def test_a_job_that_fails_after_a_signal_keeps_its_attempt(cluster, number, status):
-    """A restart of the service made it a dead letter."""
+def test_job_failure_after_a_signal_does_not_count_as_an_attempt(cluster, number, status):
+    """Otherwise a restart of the service would turn the job into a dead letter."""
     path = f"/failing-{number}"
     with candidate(cluster.hosts, "failing", path) as process:
         assert process.stdout.readline() == "leading\n"
@@ -126,8 +126,8 @@ def test_a_job_that_fails_after_a_signal_keeps_its_attempt(cluster, number, stat
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("name", "status"), [("SIGTERM", 0), ("SIGINT", 130)])
-def test_a_task_that_fails_just_before_a_signal_keeps_its_attempt(cluster, name, status):
-    """It became a dead letter unless the program cancelled the task at once."""
+def test_async_job_failure_just_before_a_signal_does_not_count_as_an_attempt(cluster, name, status):
+    """This must hold even if the program does not cancel the task at once."""
     with candidate(cluster.hosts, f"run-failing-{name}", f"/{name}") as process:
         assert process.communicate(timeout=30) == ("", "")
     assert process.returncode == status
@@ -137,8 +137,8 @@ def test_a_task_that_fails_just_before_a_signal_keeps_its_attempt(cluster, name,
 
 @pytest.mark.integration
 @pytest.mark.parametrize("style", ["run", "blocking", "thread-after-main"])
-def test_an_interrupted_job_can_report_a_failure(cluster, style):
-    """Kubernetes takes the status 0 for success."""
+def test_exit_status_after_sigterm_can_be_set_to_143(cluster, style):
+    """Kubernetes treats a Job that exits with status 0 as successful."""
     with candidate(cluster.hosts, f"{style}-job") as process:
         assert process.stdout.readline() == "leading\n"
         assert stop(process) == (143, "")
@@ -146,7 +146,7 @@ def test_an_interrupted_job_can_report_a_failure(cluster, style):
 
 
 @pytest.mark.parametrize("status", [-1, 256, "143"])
-def test_bad_status(status):
+def test_sigterm_status_must_be_an_integer_from_0_to_255(status):
     """The status 256 would be reported as 0."""
     with pytest.raises(MisuseError, match="from 0 to 255"):
         exit_on_sigterm(status=status)
@@ -170,7 +170,9 @@ with sync.connect(sys.argv[1]) as client:
 
 @pytest.mark.integration
 def test_a_signal_that_another_thread_receives_ends_a_blocking_call(cluster):
-    """The kernel may choose a thread that is starting a subprocess. The main one then slept on."""
+    """The kernel may deliver the signal to a thread that is starting a subprocess, which does not
+    wake the main thread.
+    """
     command = [sys.executable, "-c", SIGNALLED_ELSEWHERE, cluster.hosts]
 
     assert subprocess.run(command, check=False, timeout=30).returncode == 0
@@ -178,7 +180,7 @@ def test_a_signal_that_another_thread_receives_ends_a_blocking_call(cluster):
 
 @pytest.mark.slow
 def test_a_daemon_thread_does_not_prevent_the_exit():
-    """Its hold is left to expire, and the warning names the thread."""
+    """The thread's hold is left to expire, and a warning names the thread."""
     with Cluster(1) as cluster, candidate(cluster.hosts, "stubborn") as process:
         assert process.stdout.readline() == "leading\n"
         status, complaints = stop(process)
@@ -189,7 +191,7 @@ def test_a_daemon_thread_does_not_prevent_the_exit():
 
 
 @pytest.mark.slow
-def test_slow_work_on_an_ordinary_thread_keeps_its_hold(cluster):
+def test_slow_work_in_a_non_daemon_thread_keeps_its_hold_after_sigterm(cluster):
     """This work waits for the main thread, so the main thread must not wait for it in turn."""
     with candidate(cluster.hosts, "until-main-ends", "/slow") as process:
         assert process.stdout.readline() == "leading\n"
@@ -200,8 +202,8 @@ def test_slow_work_on_an_ordinary_thread_keeps_its_hold(cluster):
 
 
 @pytest.mark.integration
-def test_no_session_is_opened_behind_the_exit(cluster):
-    """Nothing would close it, so that its holds would stay until it expired."""
+def test_no_session_can_be_opened_once_the_process_is_exiting(cluster):
+    """Nothing would close that session, so its holds would remain until it expired."""
     with candidate(cluster.hosts, "reopening") as process:
         assert process.communicate(timeout=30) == ("refused\nrefused\n", "")
     assert not cluster.sessions()
@@ -209,8 +211,8 @@ def test_no_session_is_opened_behind_the_exit(cluster):
 
 @pytest.mark.integration
 @BOTH
-def test_ctrl_c(cluster, style):
-    """The session ends, and ``run`` prints no traceback."""
+def test_ctrl_c_closes_the_session(cluster, style):
+    """``run`` also suppresses the traceback."""
     with candidate(cluster.hosts, style) as process:
         assert process.stdout.readline() == "leading\n"
         status, complaints = stop(process, signal.SIGINT)
@@ -223,8 +225,7 @@ def test_ctrl_c(cluster, style):
 
 @pytest.mark.integration
 @BOTH
-def test_sigterm_while_connecting(style):
-    """The program does not wait for a server that never answers."""
+def test_sigterm_while_connecting_to_an_unresponsive_server_exits_cleanly(style):
     with socket.create_server(("127.0.0.1", 0)) as server:
         hosts = f"127.0.0.1:{server.getsockname()[1]}"
         with candidate(hosts, style) as process, server.accept()[0]:
@@ -233,8 +234,7 @@ def test_sigterm_while_connecting(style):
 
 @pytest.mark.slow
 @BOTH
-def test_sigterm_during_an_outage(style):
-    """The session is left to expire."""
+def test_sigterm_during_an_outage_exits_cleanly(style):
     with Cluster(1) as cluster, candidate(cluster.hosts, style) as process:
         assert process.stdout.readline() == "leading\n"
         cluster.kill_all()
@@ -245,8 +245,8 @@ def test_sigterm_during_an_outage(style):
 
 @pytest.mark.integration
 @BOTH
-def test_second_sigterm(style):
-    """An immediate duplicate is ignored, and a later signal ends a shutdown that hangs."""
+def test_repeated_sigterm_kills_a_program_whose_shutdown_hangs(style):
+    """An immediate duplicate is ignored, so the test sends the signal until the process ends."""
     with candidate("unused", f"{style}-stuck") as process:
         assert process.stdout.readline() == "stuck\n"
         while process.poll() is None:
@@ -266,15 +266,15 @@ def test_forked_child_can_be_terminated(style):
 
 
 def test_run_returns_the_result_and_restores_the_handler():
-    """Without a signal it is ``asyncio.run``."""
+    """Without a signal, ``run`` behaves like ``asyncio.run``."""
     before = signal.getsignal(signal.SIGTERM)
     assert run(asyncio.sleep(0, "result")) == "result"
     assert signal.getsignal(signal.SIGTERM) is before
 
 
 @pytest.mark.parametrize(("failure", "raised"), [(None, SystemExit), (OSError(), OSError)])
-def test_main_that_handles_its_cancellation(failure, raised):
-    """The program ends all the same, and a failure of its cleanup is not hidden."""
+def test_run_exits_after_sigterm_even_if_main_suppresses_the_cancellation(failure, raised):
+    """An error from the cleanup is raised instead of SystemExit."""
 
     async def main():
         signal.raise_signal(signal.SIGTERM)
@@ -287,9 +287,7 @@ def test_main_that_handles_its_cancellation(failure, raised):
         run(main())
 
 
-def test_other_cancellation_is_raised():
-    """Only SIGTERM counts as a clean end."""
-
+def test_run_raises_a_cancellation_that_no_signal_caused():
     async def main():
         raise asyncio.CancelledError
 
@@ -298,8 +296,8 @@ def test_other_cancellation_is_raised():
 
 
 @pytest.mark.parametrize("call", [exit_on_sigterm, lambda: run(asyncio.sleep(0))])
-def test_wrong_place(call):
-    """Another thread and a running loop are refused, and no handler is installed."""
+def test_run_and_exit_on_sigterm_raise_in_another_thread_or_a_running_loop(call):
+    """No signal handler is installed."""
 
     async def in_loop():
         call()
@@ -312,14 +310,15 @@ def test_wrong_place(call):
     assert signal.getsignal(signal.SIGTERM) is before
 
 
-def test_run_needs_a_coroutine():
-    """``run(main)`` lacks its parentheses."""
+def test_run_rejects_an_uncalled_coroutine_function():
     with pytest.raises(MisuseError, match=r"run\(main\(\)\)"):
         run(asyncio.sleep)
 
 
-def test_main_is_the_only_task():
-    """Programs end by cancelling or awaiting all other tasks, which must not include their own."""
+def test_run_creates_no_task_besides_main():
+    """Programs often shut down by cancelling or awaiting all other tasks, which must not include a
+    task that waits for ``main``.
+    """
 
     async def main():
         return asyncio.all_tasks() - {asyncio.current_task()}

@@ -33,7 +33,9 @@ def test_blocking_client_reports_closed_once(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_hold_ends_before_the_state_changes(cluster: MemoryCluster) -> None:
+async def test_close_ends_a_hold_before_the_connection_state_changes(
+    cluster: MemoryCluster,
+) -> None:
     """A holder is woken when closing begins, without a reply from the server."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/lock").acquire()

@@ -17,8 +17,7 @@ from coord_client.subtree import DELETES_IN_FLIGHT, RACES_MAX
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # Its thousands of round trips take minutes under Wine on a busy machine.
-def test_tree_deeper_than_the_stack():
-    """``coord tree`` prints it and a recursive delete removes it."""
+def test_tree_deeper_than_the_recursion_limit_can_be_printed_and_deleted():
     depth, limit = 400, sys.getrecursionlimit()
     with Cluster(1) as cluster, sync.connect(cluster.hosts) as client:
         client.create("/top" + "/d" * depth, make_parents=True)
@@ -36,8 +35,9 @@ def test_tree_deeper_than_the_stack():
 
 
 @pytest.mark.parametrize("races", [2, 2 * RACES_MAX])
-async def test_delete_races_with_creates(coord_cluster, monkeypatch, races):
-    """Children created after a listing are deleted too, up to a limit."""
+async def test_recursive_delete_retries_a_limited_number_of_times_for_new_children(
+    coord_cluster, monkeypatch, races
+):
     async with connect(coord_cluster.hosts) as client:
         await client.create("/top/a/b", make_parents=True)
         children, late = client.children, list(range(races))
@@ -60,7 +60,7 @@ async def test_delete_races_with_creates(coord_cluster, monkeypatch, races):
 
 @pytest.mark.parametrize("deletable", [[], ["/top/a"], ["/top/kept/a"]])
 async def test_a_failed_delete_is_definite_only_if_it_deleted_nothing(coord_cluster, deletable):
-    """The error claimed that the call had no effect, although part of the subtree was gone."""
+    """A definite error means that the call had no effect."""
     async with connect(coord_cluster.hosts) as client:
         for path in ["/top/kept/locked/leaf", *deletable]:
             await client.create(path, make_parents=True)

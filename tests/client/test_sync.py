@@ -59,7 +59,7 @@ def client(cluster: MemoryCluster) -> Iterator[SyncClient]:
 
 
 def script(body: str) -> subprocess.CompletedProcess[str]:
-    """Run a program of its own."""
+    """Run ``body`` in a new interpreter, after ``SCRIPT_HEAD``."""
     path = os.pathsep.join([str(ROOT), str(ROOT / "client")])
     return subprocess.run(
         [sys.executable, "-W", "ignore::DeprecationWarning", "-c", SCRIPT_HEAD + body],
@@ -71,8 +71,7 @@ def script(body: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_operations(client: SyncClient) -> None:
-    """Each operation does what its asynchronous twin does."""
+def test_basic_operations_work_on_the_blocking_client(client: SyncClient) -> None:
     created = client.create("/a/b", b"1", make_parents=True)
     assert client.set("/a/b", b"2", version=0).version == 1
     assert client.put("/a/c", b"3").version == 0
@@ -93,8 +92,7 @@ def test_operations(client: SyncClient) -> None:
     assert (status["role"], status["leader"]) == ("leader", 1)
 
 
-def test_transaction(client: SyncClient) -> None:
-    """A block commits; results are those of the asynchronous one."""
+def test_transaction_commits_once_at_block_exit_or_on_commit(client: SyncClient) -> None:
     with client.transaction() as txn:
         txn.create("/a", b"1").check("/a")
     assert txn.results is not None
@@ -103,8 +101,9 @@ def test_transaction(client: SyncClient) -> None:
         txn.commit()
 
 
-def test_refused_transaction_is_not_repeated(client: SyncClient) -> None:
-    """What the program was told did not happen would otherwise happen at the end of the block."""
+def test_rejected_transaction_is_not_committed_again_at_the_end_of_its_block(
+    client: SyncClient,
+) -> None:
     with client.transaction() as txn:
         txn.check("/go").create("/done")
         with pytest.raises(TransactionError):
@@ -114,8 +113,7 @@ def test_refused_transaction_is_not_repeated(client: SyncClient) -> None:
     assert client.exists("/done") is None
 
 
-def test_watch(client: SyncClient) -> None:
-    """Batches come from a blocking iterator, which can be given a time."""
+def test_watch_is_a_blocking_iterator_with_an_optional_timeout(client: SyncClient) -> None:
     with client.watch("/", recursive=True) as stream:
         client.create("/a")
         batch = stream.next(timeout_s=10)
@@ -129,8 +127,7 @@ def test_watch(client: SyncClient) -> None:
     stream.close()
 
 
-def test_lock_and_election(client: SyncClient) -> None:
-    """A hold has its token and guard; it is over when released."""
+def test_lock_and_election_can_be_acquired_and_released(client: SyncClient) -> None:
     with client.lock("/x", b"me") as hold:
         holder = client.lock("/x").holder()
         assert holder is not None
@@ -144,8 +141,7 @@ def test_lock_and_election(client: SyncClient) -> None:
     leadership.release()
 
 
-def test_group(client: SyncClient) -> None:
-    """A live view follows joins and leaves."""
+def test_group_view_reflects_joins_updates_and_leaves(client: SyncClient) -> None:
     group = client.group("/g")
     with group.view() as view:
         with group.join("a", b"1") as member:
@@ -157,7 +153,6 @@ def test_group(client: SyncClient) -> None:
 
 
 def test_many_threads_share_a_client(client: SyncClient) -> None:
-    """Any thread may call; every call gets its own answer."""
     client.create("/q")
     mode = CreateMode.PERSISTENT_SEQUENTIAL
     with ThreadPoolExecutor(16) as pool:
@@ -205,7 +200,7 @@ def test_reads_of_other_threads_do_not_separate_concurrent_writes(client, write,
 
 
 @pytest.mark.parametrize("follows_read", [False, True])
-def test_interrupted_write_that_was_not_sent_is_withdrawn(client, follows_read):
+def test_write_that_is_interrupted_before_it_is_sent_is_never_applied(client, follows_read):
     client.create("/a")
     client.set("/a", b"1")
     if follows_read:
@@ -217,9 +212,7 @@ def test_interrupted_write_that_was_not_sent_is_withdrawn(client, follows_read):
     assert client.set("/a", b"3").version == 2
 
 
-def test_works_inside_a_running_loop(client: SyncClient) -> None:
-    """Code that happens to run in a loop may block it, but is not refused."""
-
+def test_blocking_client_works_inside_a_running_event_loop(client: SyncClient) -> None:
     async def main() -> bytes:
         client.put("/a", b"x")
         return client.get("/a").data
@@ -228,7 +221,7 @@ def test_works_inside_a_running_loop(client: SyncClient) -> None:
 
 
 def test_state_callback_can_call_the_client(cluster: MemoryCluster) -> None:
-    """Its request waits for the reconnect, which the callback does not hold up."""
+    """The callback's request waits for the reconnect, which the callback must not block."""
     paths: queue.SimpleQueue[str] = queue.SimpleQueue()
     with client_of(cluster) as client:
         stop = client.on_state(lambda _: paths.put(client.get("/").path))
@@ -238,7 +231,7 @@ def test_state_callback_can_call_the_client(cluster: MemoryCluster) -> None:
 
 
 def test_first_state_callback_can_close_the_client(cluster: MemoryCluster) -> None:
-    """It runs while ``start`` has not returned yet."""
+    """The callback runs before ``start`` has returned."""
     client = client_of(cluster)
     client.on_state(lambda _: client.close())
     client.start()
@@ -246,9 +239,12 @@ def test_first_state_callback_can_close_the_client(cluster: MemoryCluster) -> No
     assert (cluster.sessions_opened, cluster.sessions) == (1, {})
 
 
-def test_exit_passes_the_blocks_of_a_closed_client(client: SyncClient) -> None:
-    """A program that closes and exits in a signal handler would otherwise go on: the end of the
-    block that was interrupted would raise another error, which its loop handles."""
+def test_system_exit_propagates_through_the_with_blocks_of_a_closed_client(
+    client: SyncClient,
+) -> None:
+    """A signal handler may close the client and exit. If an interrupted block raised another error,
+    the program's retry loop could catch it and keep running.
+    """
 
     def work() -> None:
         group = client.group("/g")
@@ -260,8 +256,8 @@ def test_exit_passes_the_blocks_of_a_closed_client(client: SyncClient) -> None:
         work()
 
 
-def test_closed_client_is_refused(cluster: MemoryCluster) -> None:
-    """After close operations raise, and closing again is fine."""
+def test_operations_raise_before_start_and_after_close(cluster: MemoryCluster) -> None:
+    """A second ``start`` raises, and a second ``close`` does nothing."""
     client = client_of(cluster)
     with pytest.raises(MisuseError, match="with connect"):
         client.get("/")
@@ -277,8 +273,7 @@ def test_closed_client_is_refused(cluster: MemoryCluster) -> None:
 
 
 @on_both_lock_paths
-def test_close_frees_a_thread_that_waits(cluster: MemoryCluster) -> None:
-    """Nobody waits for ever on a client that another thread closes."""
+def test_close_fails_an_acquire_that_is_blocked_in_another_thread(cluster: MemoryCluster) -> None:
     client = client_of(cluster).start()
     hold = client.lock("/x").acquire()
     with ThreadPoolExecutor(1) as pool:
@@ -292,8 +287,8 @@ def test_close_frees_a_thread_that_waits(cluster: MemoryCluster) -> None:
         hold.release()
 
 
-def test_a_call_that_close_interrupts_may_have_had_an_effect(client: SyncClient) -> None:
-    """The error was definite, which told the program that repeating the write was safe."""
+def test_error_of_a_call_that_close_interrupts_is_not_definite(client: SyncClient) -> None:
+    """A definite error would imply that repeating the write is safe."""
     written = threading.Event()
 
     async def work(inner: Client) -> None:
@@ -312,7 +307,6 @@ def test_a_call_that_close_interrupts_may_have_had_an_effect(client: SyncClient)
 
 
 def test_failed_start_leaves_no_thread(cluster: MemoryCluster) -> None:
-    """If no host answers, start raises and the background thread is gone."""
     cluster.down = {"n1", "n2", "n3"}
     before = threading.active_count()
     with pytest.raises(OperationTimeoutError):
@@ -322,12 +316,14 @@ def test_failed_start_leaves_no_thread(cluster: MemoryCluster) -> None:
 
 
 class InterruptionError(Exception):
-    """What a signal handler raises. No OSError: the event loop swallows those when it is woken."""
+    """Raised by a signal handler. It is not an OSError, which the loop swallows when it
+    is woken.
+    """
 
 
 @pytest.fixture
 def interrupt_after(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[type, str], None]]:
-    """Interrupts the main thread once, when the coroutine method that is named has its result."""
+    """Interrupt the main thread once, just before the named coroutine method returns."""
 
     def handler(*_: object) -> None:
         raise InterruptionError
@@ -349,10 +345,10 @@ def interrupt_after(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[type,
 
 
 @needs_signals
-def test_interrupted_acquire_holds_nothing(
+def test_acquire_that_is_interrupted_at_the_grant_releases_the_lock(
     client: SyncClient, interrupt_after: Callable[[type, str], None]
 ) -> None:
-    """A lock granted at the moment of a Ctrl-C would otherwise be held by nobody, for ever."""
+    """Otherwise a lock granted at the moment of a Ctrl-C would never be released."""
     lock = client.lock("/x")
     for acquire, name in (
         (lock.acquire, "acquire"),
@@ -371,7 +367,7 @@ def test_interrupted_acquire_holds_nothing(
 def test_interrupted_join_leaves_no_member(
     client: SyncClient, interrupt_after: Callable[[type, str], None]
 ) -> None:
-    """A worker that never began would otherwise be counted as present."""
+    """Otherwise a worker that never started would be listed as a member."""
     interrupt_after(Group, "join")
     with pytest.raises(InterruptionError):
         client.group("/g").join("a")
@@ -381,10 +377,9 @@ def test_interrupted_join_leaves_no_member(
 
 
 @needs_signals
-def test_interrupted_reader_of_a_stream_misses_nothing(
+def test_change_is_returned_by_the_next_call_if_a_watch_read_is_interrupted(
     client: SyncClient, interrupt_after: Callable[[type, str], None]
 ) -> None:
-    """A change taken from the stream at the moment of an interruption comes with the next call."""
     with client.watch("/", recursive=True) as stream:
         client.create("/a")
         interrupt_after(WatchStream, "__anext__")
@@ -399,7 +394,9 @@ def test_interrupted_reader_of_a_stream_misses_nothing(
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
 def test_use_after_fork_is_refused() -> None:
-    """The child must not touch its parent's session: each call raises; close does nothing."""
+    """The child must not touch its parent's session: each call raises, and ``close`` does
+    nothing.
+    """
     outcome = script(
         """
 pid = os.fork()
@@ -442,8 +439,9 @@ lines = call_with_handler(None, 0)
 
 @pytest.mark.slow
 def test_signal_handler_may_use_the_client() -> None:
-    """A program whose handler asks the service something would otherwise stand still for ever,
-    depending on what the signal interrupted."""
+    """A request from the handler must not deadlock, whichever line of the client the signal
+    interrupts.
+    """
     outcome = script(
         SIGNAL_AT_EACH_LINE
         + """
@@ -458,7 +456,9 @@ print(lines > 5)
 
 @pytest.mark.slow
 def test_signal_handler_may_close_the_client() -> None:
-    """A program that closes on SIGTERM would otherwise neither end nor go on."""
+    """A ``close`` from the handler must not deadlock, whichever line of the client the signal
+    interrupts.
+    """
     outcome = script(
         SIGNAL_AT_EACH_LINE
         + """
@@ -479,7 +479,7 @@ print(refusals > 5)
 @pytest.mark.slow
 @needs_signals
 def test_signal_handler_may_close_a_client_that_is_starting() -> None:
-    """SIGTERM while no node answers: the program does not go on to open a session."""
+    """``start`` raises, and no session or thread remains."""
     outcome = script(
         """
 import asyncio, signal, threading
@@ -509,8 +509,7 @@ print(len(cluster.sessions), threading.active_count())
 
 @pytest.mark.slow
 def test_interpreter_exit_ends_the_session() -> None:
-    """A program that forgets to close still exits at once, and its session has ended; its own exit
-    handlers may use the client."""
+    """The program never calls ``close``. Its ``atexit`` handlers can still use the client."""
     outcome = script(
         """
 import atexit

@@ -1,5 +1,7 @@
-"""``takeover_s`` with real processes and sockets. ``tests/system/sim/test_takeover.py`` has the
-timing."""
+"""``takeover_s`` with real processes and sockets.
+
+``tests/system/sim/test_takeover.py`` checks the timing.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +27,8 @@ PROGRAM = Path(__file__).parent / "programs" / "takeover.py"
 @pytest.mark.integration
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
 @pytest.mark.parametrize("style", ["blocking", "asyncio", "uvloop", "abandoned"])
-def test_the_session_ends_with_the_process(style):
-    """Not earlier, and not as late as a forked child that has inherited its descriptors."""
+def test_session_ends_soon_after_its_process_is_killed(style):
+    """A forked child that has inherited the file descriptors does not keep the session alive."""
     with Cluster(1) as cluster, sync.connect(cluster.hosts) as client:
         command = [sys.executable, PROGRAM, cluster.hosts, "/leader", style]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -41,8 +43,8 @@ def test_the_session_ends_with_the_process(style):
     assert "closed its connection to server 1, or crashed" in report
 
 
-def test_a_simulated_crash_without_the_option_waits_for_the_timeout():
-    """The fixture must not promise more than the program has asked for."""
+def test_simulated_crash_ends_a_session_early_only_with_takeover_s():
+    """The test cluster must not simulate a faster takeover than the program has configured."""
     with (
         Cluster(1) as cluster,
         sync.connect(cluster.hosts, session_timeout_s=60) as plain,
@@ -59,8 +61,9 @@ def test_a_simulated_crash_without_the_option_waits_for_the_timeout():
 
 
 @fast_in_virtual_time
-async def test_an_older_server_costs_one_warning_and_no_hold(cluster, caplog, monkeypatch):
-    """Its handshake does not offer the period."""
+async def test_server_without_takeover_support_causes_one_warning_and_no_lost_hold(
+    cluster, caplog, monkeypatch
+):
     current = Attachments._info
 
     def older(self):
@@ -79,7 +82,7 @@ async def test_an_older_server_costs_one_warning_and_no_hold(cluster, caplog, mo
 
 
 @pytest.mark.parametrize("value", [True, False, 0, -1, 800, "1s", math.nan, math.inf])
-def test_a_bad_period_is_refused(value):
-    """800 is meant as milliseconds."""
+def test_invalid_takeover_s_is_rejected(value):
+    """The value 800 stands for a user who passes milliseconds."""
     with pytest.raises(MisuseError, match=r"takeover_s must be .* to 10, such as 0\.8"):
         connect("127.0.0.1:1", takeover_s=value)

@@ -16,8 +16,10 @@ PROGRAM = Path(__file__).parent / "programs" / "telemetry_order.py"
 
 @pytest.mark.integration
 @pytest.mark.parametrize("steps", ["providers lead", "import lead providers", "lead providers"])
-def test_order_of_setup(steps):
-    """A late import recorded nothing, and late providers counted -1 clients and leaders."""
+def test_metrics_are_correct_in_any_order_of_opentelemetry_setup_and_connect(steps):
+    """A late import must still record metrics, and late providers must not count -1 clients or
+    leaders.
+    """
     with Cluster(1) as cluster:
         command = [sys.executable, PROGRAM, cluster.hosts, *steps.split()]
         outcome = subprocess.run(

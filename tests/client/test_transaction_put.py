@@ -44,7 +44,7 @@ def attempts(cluster):
     return sum(isinstance(request, rq.Multi) for _, request, _, _ in cluster.received)
 
 
-def test_one_result_for_each_operation(client):
+def test_commit_returns_one_result_for_each_operation_of_the_caller(client):
     """The parents and the chroot are created at the same revision, and have no results."""
     txn = client.transaction().put("/a/b/c", b"1", make_parents=True).create("/a/d")
     first, created, second = txn.put("/a/b/c", b"2").commit()
@@ -54,8 +54,8 @@ def test_one_result_for_each_operation(client):
     assert client.exists("/").czxid == first.czxid
 
 
-def test_fenced_write(client):
-    """A stale holder creates nothing, and the error counts the caller's operations."""
+def test_guarded_put_by_a_former_holder_creates_nothing(client):
+    """The error numbers only the caller's operations, not the implicit creates of parents."""
     with client.lock("/lock") as hold:
         client.transaction().add(hold.guard()).put("/report", b"1").commit()
     txn = client.transaction().put("/a/b/c", b"", make_parents=True).add(hold.guard())
@@ -65,8 +65,7 @@ def test_fenced_write(client):
     assert client.children("/") == ["lock", "report"]
 
 
-def test_put_that_cannot_succeed(client):
-    """A missing parent and a missing permission are reported at the put."""
+def test_transaction_fails_at_the_put_if_its_parent_or_a_permission_is_missing(client):
     client.create("/closed", acl=READ_ONLY, make_parents=True)
     for path, parents, cause in [("/a/b", False, NoNodeError), ("/closed/a/b", True, NoAuthError)]:
         with pytest.raises(TransactionError, match="operation 2 of 2 failed") as caught:
@@ -74,8 +73,7 @@ def test_put_that_cannot_succeed(client):
         assert caught.value.results == (0, cause.code)
 
 
-def test_default_acl_without_read_permission(hosts):
-    """New znodes get the default ACL, and a put needs no more permissions than its write."""
+def test_put_works_under_a_default_acl_without_read_permission(hosts):
     write_and_create = (Acl(2 | 4, "world", "anyone"),)
     with sync.connect(f"{hosts}/unreadable", default_acl=write_and_create) as client:
         client.put("/a/old", b"", make_parents=True)
@@ -87,7 +85,7 @@ def test_default_acl_without_read_permission(hosts):
             client.get("/a/b/new")
 
 
-def test_acknowledging_a_job(client):
+def test_put_works_in_the_transaction_that_acknowledges_a_job(client):
     """The queue adds its own operations to the caller's."""
     queue = client.work_queue("/queue")
     queue.put(b"job")
@@ -99,8 +97,7 @@ def test_acknowledging_a_job(client):
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_puts_among_other_operations(cluster):
-    """Random transactions have the effect of their operations applied in turn, or none."""
+async def test_random_transactions_with_puts_apply_all_operations_in_order_or_none(cluster):
     dice, paths = random.Random(1), ["/a", "/a/b", "/a/b/c", "/d"]
     async with client_of(cluster) as client:
         for number in range(300):
@@ -134,8 +131,7 @@ async def test_puts_among_other_operations(cluster):
 
 
 @in_virtual_time
-async def test_many_puts_need_two_attempts(cluster):
-    """Once the znodes exist, they need one."""
+async def test_many_puts_need_two_attempts_for_new_znodes_and_one_for_existing_ones(cluster):
     async with client_of(cluster) as client:
         await client.put("/p/3/old", b"", make_parents=True)
         for expected in (2, 3):
@@ -147,8 +143,7 @@ async def test_many_puts_need_two_attempts(cluster):
 
 
 @in_virtual_time
-async def test_parent_deleted_between_attempts(cluster):
-    """The client corrects what it had read."""
+async def test_put_recreates_a_parent_that_is_deleted_between_attempts(cluster):
     async with client_of(cluster) as client:
         await client.create("/a")
         between_transactions(cluster, lambda: cluster.remove("/a"))
@@ -157,8 +152,7 @@ async def test_parent_deleted_between_attempts(cluster):
 
 
 @in_virtual_time
-async def test_znode_created_between_attempts(cluster):
-    """The put becomes a set again."""
+async def test_put_updates_a_znode_that_is_created_between_attempts(cluster):
     async with client_of(cluster) as client:
         between_transactions(cluster, lambda: cluster.create("/a"))
         (stat,) = await client.transaction().put("/a", b"1").commit()
@@ -166,8 +160,7 @@ async def test_znode_created_between_attempts(cluster):
 
 
 @in_virtual_time
-async def test_lost_reply(cluster):
-    """A create whose reply was lost is not followed by a set."""
+async def test_put_is_applied_once_if_the_reply_to_its_create_is_lost(cluster):
     async with client_of(cluster) as client:
         between_transactions(cluster, lambda: setattr(cluster, "replies_to_lose", 1))
         await client.transaction().put("/a", b"1").commit()
@@ -176,8 +169,7 @@ async def test_lost_reply(cluster):
 
 
 @in_virtual_time
-async def test_other_failure_is_not_retried(cluster):
-    """Only the form of a put is corrected."""
+async def test_transaction_is_not_retried_if_an_operation_other_than_a_put_fails(cluster):
     async with client_of(cluster) as client:
         with pytest.raises(TransactionError) as caught:
             await client.transaction().check("/", 7).put("/a", b"").commit()
@@ -206,8 +198,7 @@ async def test_timeout_covers_all_attempts(cluster):
 
 
 @in_virtual_time
-async def test_later_request_does_not_overtake(cluster):
-    """A put of an existing znode keeps its position among pipelined requests."""
+async def test_later_request_does_not_overtake_a_put_of_an_existing_znode(cluster):
     async with client_of(cluster) as client:
         await client.create("/a")
         await asyncio.gather(client.transaction().put("/a", b"1").commit(), client.set("/a", b"2"))

@@ -105,8 +105,7 @@ def test_each_worker_has_a_session(coord_cluster, client, tmp_path, options, sto
     assert ("upgrade to uWSGI 2.0.27" in log.read_text()) == is_affected
 
 
-def test_mistakes_are_reported(coord_cluster, client, tmp_path):
-    """The client is started at import, and threads are not enabled."""
+def test_starting_the_client_at_import_without_threads_logs_advice(coord_cluster, client, tmp_path):
     log = tmp_path / "log"
     with uwsgi(coord_cluster.hosts, log, "--master", at_import=True) as (process, request):
         eventually(lambda: len(client.group("/workers").members()) == 2)
@@ -121,8 +120,10 @@ def test_mistakes_are_reported(coord_cluster, client, tmp_path):
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
-def test_sigterm_to_the_process_group(coord_cluster, client, tmp_path, is_busy):
-    """With the manual's settings, systemd's way to stop a service left the sessions to expire."""
+def test_sigterm_to_the_process_group_closes_the_workers_sessions(
+    coord_cluster, client, tmp_path, is_busy
+):
+    """That is how systemd stops a service. The test uses the uWSGI hooks from the manual."""
     log = tmp_path / "log"
     options = "--master --enable-threads --lazy-apps "
     options += shlex.join(f"--{name}={value}" for name, value in HOOKS)
@@ -143,7 +144,7 @@ def test_sigterm_to_the_process_group(coord_cluster, client, tmp_path, is_busy):
 
 
 def test_gevent_worker_closes_its_clients(monkeypatch):
-    """Its sessions were left to expire. Debian ships that plugin separately, hence the fake."""
+    """The ``uwsgi`` module is faked, because Debian ships the gevent plugin separately."""
     calls = []
     module = SimpleNamespace(has_threads=True, loop=b"gevent", atexit=lambda: calls.append("own"))
     monkeypatch.setitem(sys.modules, "uwsgi", module)

@@ -1,4 +1,4 @@
-"""Blocking waits: cancelling them, not waiting at all, and seeing who else waits."""
+"""Waits of the blocking client: cancellation, zero timeouts, and listing the other waiters."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ def client(cluster, threads):
 
 
 @on_both_lock_paths
-async def test_cancel_ends_an_acquire_and_nothing_else(client, threads):
-    """The waiter leaves the queue, and the object and the client stay usable."""
+async def test_cancel_interrupts_acquire_and_leaves_the_lock_object_usable(client, threads):
     hold, lock = client.lock("/x", b"one").acquire(), client.lock("/x", b"two")
     for wait in (lock.acquire, lock.__enter__):
         waiting = threads.submit(wait)
@@ -48,8 +47,8 @@ async def test_cancel_ends_an_acquire_and_nothing_else(client, threads):
 
 @on_both_lock_paths
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="no signals to threads")
-def test_a_signal_handler_can_cancel(client, threads):
-    """It runs on the very thread that is waiting."""
+def test_a_signal_handler_can_cancel_an_acquire(client, threads):
+    """The handler runs on the thread that is waiting."""
     client.lock("/x").acquire()
     lock = client.lock("/x")
 
@@ -68,8 +67,8 @@ def test_a_signal_handler_can_cancel(client, threads):
 
 
 @pytest.mark.parametrize("method", ["run", "run_forever"])
-async def test_cancel_ends_an_election(client, threads, method):
-    """A leader keeps its grant until its work has returned."""
+async def test_cancel_makes_election_run_return(client, threads, method):
+    """A leader keeps the leadership until its work has returned."""
     one, two = client.election("/e", "one"), client.election("/e", "two")
     stopped = []
 
@@ -89,8 +88,7 @@ async def test_cancel_ends_an_election(client, threads, method):
     assert stopped == [True]
 
 
-async def test_queues_and_barriers_can_be_cancelled(client, threads):
-    """They wait without a limit too."""
+async def test_waits_on_queues_and_barriers_can_be_cancelled(client, threads):
     jobs, barrier = client.work_queue("/q"), client.barrier("/b")
     double = client.double_barrier("/d", 2)
     barrier.create()
@@ -100,8 +98,8 @@ async def test_queues_and_barriers_can_be_cancelled(client, threads):
         assert isinstance(waiting.exception(), errors.OperationCancelledError)
 
 
-def test_a_zero_timeout_takes_what_is_free(client):
-    """What is not free raises an error that is also a TimeoutError."""
+def test_zero_timeout_succeeds_if_no_wait_is_needed_and_otherwise_times_out(client):
+    """The OperationTimeoutError is also a TimeoutError."""
     jobs, barrier = client.work_queue("/q"), client.barrier("/b")
     jobs.put(b"")
     takes = [client.lock("/x").acquire, client.semaphore("/s", 1).acquire, jobs.get, barrier.wait]
@@ -115,8 +113,10 @@ def test_a_zero_timeout_takes_what_is_free(client):
         assert caught.value.definite
 
 
-async def test_leaders_follows_an_election(client, cluster):
-    """A timeout loses no change. Closing ends the watch, and closing the client the iteration."""
+async def test_leaders_iterator_yields_each_change_of_leader(client, cluster):
+    """A timeout loses no change. Closing the iterator removes its watch, and closing the client
+    ends the iteration.
+    """
     election = client.election("/e", "me")
     with election.leaders() as leaders:
         assert next(leaders) is None
@@ -133,7 +133,7 @@ async def test_leaders_follows_an_election(client, cluster):
     assert list(leaders) == []
 
 
-def test_a_state_callback_reads_local_state(cluster):
+def test_state_callback_can_read_the_session_id_and_is_held(cluster):
     """It can be registered before the start, and sees each new session and the close."""
     client = sync.SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial))
     seen, holds = queue.SimpleQueue(), []
@@ -150,7 +150,6 @@ def test_a_state_callback_reads_local_state(cluster):
 
 
 def test_an_acl_can_be_a_list(client):
-    """Every method that takes one accepts it."""
     acl = list(OPEN)
     client.create("/a", acl=acl)
     client.set_acl("/a", acl)

@@ -1,4 +1,4 @@
-"""The log explains each outage and each loss once, and is quiet about routine events."""
+"""The log explains each outage and each lost hold once, and has no warning for routine events."""
 
 from __future__ import annotations
 
@@ -75,8 +75,9 @@ HOLDS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("subject", HOLDS)
 @fast_in_virtual_time
-async def test_hold_lost_in_an_outage(cluster, caplog, subject):
-    """A leader that was cut off stopped working, and logged nothing above INFO."""
+async def test_outage_lost_hold_and_reconnect_are_each_logged_as_a_warning(
+    cluster, caplog, subject
+):
     async with client_of(cluster) as client:
         await HOLDS[subject](client)
         await outage(cluster, 60)
@@ -91,8 +92,9 @@ async def test_hold_lost_in_an_outage(cluster, caplog, subject):
 @pytest.mark.slow
 @pytest.mark.parametrize("subject", HOLDS)
 @fast_in_virtual_time
-async def test_hold_deleted(cluster, caplog, subject):
-    """The warning says that the session is not at fault."""
+async def test_hold_lost_by_deletion_of_its_znode_is_logged_with_that_cause(
+    cluster, caplog, subject
+):
     async with client_of(cluster) as client:
         hold = await HOLDS[subject](client)
         await asyncio.sleep(7)
@@ -102,8 +104,7 @@ async def test_hold_deleted(cluster, caplog, subject):
 
 
 @fast_in_virtual_time
-async def test_session_expires(cluster, caplog):
-    """Everything that the session held is named."""
+async def test_session_expiry_logs_each_lost_lock_and_membership(cluster, caplog):
     async with client_of(cluster) as client:
         await Group(client, "/g").join("a")
         await MultiLock(client, ["/a", "/b"]).acquire()
@@ -125,8 +126,7 @@ async def test_session_expires(cluster, caplog):
 @pytest.mark.slow
 @pytest.mark.parametrize("subject", HOLDS)
 @fast_in_virtual_time
-async def test_routine_events_are_quiet(cluster, caplog, subject):
-    """A failover, a short pause, a release and a close need nobody's attention."""
+async def test_failover_short_pause_release_and_close_log_no_warning(cluster, caplog, subject):
     async with client_of(cluster) as client:
         await Group(client, "/g").join("a")
         hold = await HOLDS[subject](client)
@@ -144,8 +144,8 @@ async def test_routine_events_are_quiet(cluster, caplog, subject):
 
 
 @fast_in_virtual_time
-async def test_idle_client_without_a_session_reconnects_quietly(cluster, caplog):
-    """It is connected again although no server has sent it anything."""
+async def test_idle_client_without_a_session_logs_no_warning_for_a_short_outage(cluster, caplog):
+    """It counts as reconnected although no server has sent it anything."""
     async with client_of(cluster, timeout_ms=0) as client:
         await client.get("/", level=ReadLevel.STALE)
         await outage(cluster, 1)
@@ -153,7 +153,7 @@ async def test_idle_client_without_a_session_reconnects_quietly(cluster, caplog)
 
 
 @fast_in_virtual_time
-async def test_outage_counts_from_the_first_missed_heartbeat(cluster, caplog):
+async def test_logged_outage_duration_counts_from_the_first_missed_heartbeat(cluster, caplog):
     """A server that has lost its quorum keeps the connection open for a while."""
     async with client_of(cluster) as client, Lock(client, "/l"):
         cluster.withheld.add(rq.Ping)
@@ -169,8 +169,9 @@ async def test_outage_counts_from_the_first_missed_heartbeat(cluster, caplog):
 
 @pytest.mark.parametrize("outage_s", [0, 2.5])
 @fast_in_virtual_time
-async def test_closing_during_an_outage_says_that_the_session_remains(cluster, caplog, outage_s):
-    """After two seconds of outage, the client left its session open without a warning."""
+async def test_close_during_an_outage_warns_that_the_session_remains_until_it_expires(
+    cluster, caplog, outage_s
+):
     async with client_of(cluster) as client, Lock(client, "/l"):
         for host in cluster.connect_string.split(","):
             cluster.kill(host)
@@ -180,8 +181,8 @@ async def test_closing_during_an_outage_says_that_the_session_remains(cluster, c
 
 
 @fast_in_virtual_time
-async def test_each_outage_is_reported_with_its_end(cluster, caplog):
-    """That includes the one in which a background client starts."""
+async def test_start_and_end_of_each_outage_are_logged(cluster, caplog):
+    """This includes an outage during which a background client starts."""
     cluster.down.update(cluster.connect_string.split(","))
     async with Client(cluster.connect_string, dial=cluster.dial, clock_ms=now_ms, background=True):
         await outage(cluster, 20)
@@ -199,7 +200,9 @@ async def test_each_outage_is_reported_with_its_end(cluster, caplog):
 
 @fast_in_virtual_time
 async def test_agent_reports_an_outage_once(cluster):
-    """It has events of its own for the start and the end."""
+    """The agent emits events for the start and the end, so the client's warnings would be
+    duplicates.
+    """
     events = []
     with client_warnings(report := Report(events.append)):
         async with client_of(cluster) as client:
@@ -210,8 +213,10 @@ async def test_agent_reports_an_outage_once(cluster):
 
 @pytest.mark.parametrize("seconds", [5, 12])
 @fast_in_virtual_time
-async def test_blocked_loop(cluster, caplog, seconds):
-    """The loss blames the block, although the holder notices it before any timer runs."""
+async def test_blocked_event_loop_is_logged_and_named_as_the_cause_of_a_lost_lock(
+    cluster, caplog, seconds
+):
+    """The cause is right even though the holder detects the loss before any timer runs."""
     async with client_of(cluster) as client:
         async with Lock(client, "/l"):
             block_loop(seconds)
@@ -226,8 +231,10 @@ async def test_blocked_loop(cluster, caplog, seconds):
 
 @pytest.mark.parametrize("lose", [lambda *_: block_loop(60), lambda c, hold: c.remove(hold.path)])
 @fast_in_virtual_time
-async def test_log_filter_reads_the_hold(cluster, caplog, lose):
-    """A filter that adds the program's role to each record sees the loss, and does not recurse."""
+async def test_log_filter_can_read_is_held_while_the_loss_is_logged(cluster, caplog, lose):
+    """A filter that adds the program's role to each record does this, and must not cause
+    recursion.
+    """
     seen = set()
     async with client_of(cluster) as client:
         hold = await Lock(client, "/r").acquire()
@@ -240,8 +247,7 @@ async def test_log_filter_reads_the_hold(cluster, caplog, lose):
 
 
 @fast_in_virtual_time
-async def test_transaction_of_a_lost_job(cluster, caplog):
-    """The program asked for the commit, so it is not told that it forgot it."""
+async def test_failed_ack_does_not_warn_that_its_transaction_was_never_committed(cluster, caplog):
     async with client_of(cluster) as client:
         job = await _take_job(client)
         await job.release()
@@ -252,8 +258,10 @@ async def test_transaction_of_a_lost_job(cluster, caplog):
 
 
 @fast_in_virtual_time
-async def test_agent_stopped_before_it_writes_its_record(cluster, caplog):
-    """An operator cannot act on a warning about the agent's own transaction."""
+async def test_cancelled_agent_write_does_not_warn_about_an_uncommitted_transaction(
+    cluster, caplog
+):
+    """An operator cannot act on a warning about a transaction inside the agent."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/r").acquire()
         with pytest.raises(TimeoutError):
@@ -276,8 +284,7 @@ async def test_resignation_is_logged(cluster, caplog):
 
 
 @fast_in_virtual_time
-async def test_a_failure_without_a_message_is_named(cluster, caplog):
-    """The line ended with a colon."""
+async def test_work_error_without_a_message_is_logged_by_its_type_name(cluster, caplog):
     async with client_of(cluster) as client:
         election = LeaderElection(client, "/r", "me")
         task = asyncio.create_task(

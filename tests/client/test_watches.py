@@ -1,4 +1,4 @@
-"""Watch streams: nothing lost, nothing twice, in order, through whatever happens."""
+"""Watch streams deliver every change once and in order, despite faults."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CREATED, DELETED, DATA = ChangeKind.CREATED, ChangeKind.DELETED, ChangeKind.DATA
 
 
 def arrived(stream: WatchStream) -> list[WatchBatch]:
-    """Batches that are here already."""
+    """Return the batches that have already been received."""
     batches = []
     while (batch := stream.next_nowait()) is not None:
         batches.append(batch)
@@ -50,8 +50,9 @@ def cancel_stream(cluster: MemoryCluster, error: CoordError) -> None:
 
 
 @in_virtual_time
-async def test_recursive_watch_hears_everything_below(cluster: MemoryCluster) -> None:
-    """Creates, sets and deletes of the node and its subtree, with values before and after."""
+async def test_recursive_watch_reports_all_changes_in_the_subtree_with_their_values(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/a")
         async with client.watch("/a", recursive=True, values=True) as stream:
@@ -70,8 +71,9 @@ async def test_recursive_watch_hears_everything_below(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_plain_watch_hears_the_node_and_its_list_of_children(cluster: MemoryCluster) -> None:
-    """Without recursive: own changes, and that the children changed."""
+async def test_non_recursive_watch_reports_changes_to_the_data_and_the_child_list(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/a")
         async with client.watch("/a") as stream:
@@ -92,8 +94,9 @@ def one_event_per_part(monkeypatch):
 
 @pytest.mark.usefixtures("one_event_per_part")
 @in_virtual_time
-async def test_transaction_arrives_as_one_batch(cluster: MemoryCluster) -> None:
-    """However many parts the server sends it in."""
+async def test_transaction_arrives_as_one_batch_even_if_the_server_splits_it(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         async with client.watch("/", recursive=True) as stream:
             await client.transaction().create("/a").create("/b").create("/c").commit()
@@ -104,8 +107,9 @@ async def test_transaction_arrives_as_one_batch(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_watch_hears_writes_sent_after_the_call(cluster: MemoryCluster) -> None:
-    """The stream listens from the call on, even if nobody iterates yet."""
+async def test_watch_reports_writes_made_before_the_iteration_starts(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.create("/a")
@@ -115,8 +119,9 @@ async def test_watch_hears_writes_sent_after_the_call(cluster: MemoryCluster) ->
 
 
 @in_virtual_time
-async def test_event_is_here_before_the_reply_that_reflects_it(cluster: MemoryCluster) -> None:
-    """When a read shows a change, the watcher has been given it."""
+async def test_event_arrives_before_the_reply_to_a_read_that_reflects_it(
+    cluster: MemoryCluster,
+) -> None:
     async with (
         client_of(cluster) as one,
         client_of(cluster) as two,
@@ -129,8 +134,7 @@ async def test_event_is_here_before_the_reply_that_reflects_it(cluster: MemoryCl
 
 
 @in_virtual_time
-async def test_nothing_is_lost_or_repeated_through_cuts(cluster: MemoryCluster) -> None:
-    """A stream resumes after the last complete revision, whenever the connection breaks."""
+async def test_no_event_is_lost_or_repeated_across_reconnects(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         stream = one.watch("/", recursive=True)
         await one.sync()
@@ -149,10 +153,10 @@ async def test_nothing_is_lost_or_repeated_through_cuts(cluster: MemoryCluster) 
 
 @pytest.mark.usefixtures("one_event_per_part")
 @in_virtual_time
-async def test_revision_cut_in_the_middle_is_delivered_whole_and_once(
+async def test_revision_interrupted_by_a_connection_loss_is_delivered_whole_and_once(
     cluster: MemoryCluster,
 ) -> None:
-    """Parts of a revision that was not completed are dropped: the resume sends all of it."""
+    """The client drops the incomplete parts, and the server resends the whole revision."""
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.sync()
@@ -167,8 +171,7 @@ async def test_revision_cut_in_the_middle_is_delivered_whole_and_once(
 
 
 @in_virtual_time
-async def test_stream_survives_the_session(cluster: MemoryCluster) -> None:
-    """Watches hang on revisions, not on sessions."""
+async def test_watch_survives_a_session_expiry(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         stream = one.watch("/", recursive=True)
         await one.sync()
@@ -181,8 +184,9 @@ async def test_stream_survives_the_session(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_compacted_stream_gets_a_fresh_listing(cluster: MemoryCluster) -> None:
-    """What can no longer be told is replaced by all there is; then events go on."""
+async def test_watch_gets_a_new_listing_if_its_missed_changes_were_compacted(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as one, client_of(cluster) as two:
         await two.create("/a", b"1")
         stream = one.watch("/a", recursive=True, values=True)
@@ -210,8 +214,10 @@ async def test_compacted_stream_gets_a_fresh_listing(cluster: MemoryCluster) -> 
 
 
 @in_virtual_time
-async def test_compacted_stream_of_a_deleted_node_lists_nothing(cluster: MemoryCluster) -> None:
-    """The node is gone: an empty listing, and its next creation is heard."""
+async def test_watch_gets_an_empty_listing_if_the_nodes_deletion_was_compacted(
+    cluster: MemoryCluster,
+) -> None:
+    """The watch still reports the next creation of the node."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         await two.create("/a")
         stream = one.watch("/a")
@@ -232,8 +238,9 @@ async def test_compacted_stream_of_a_deleted_node_lists_nothing(cluster: MemoryC
 
 
 @in_virtual_time
-async def test_list_and_watch_leaves_nothing_between(cluster: MemoryCluster) -> None:
-    """The listing is as of a revision, and every later change is heard."""
+async def test_list_and_watch_returns_a_listing_and_then_the_later_changes(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         await client.create("/a/b", b"1", make_parents=True)
         listing, stream = await client.list_and_watch("/a")
@@ -253,8 +260,7 @@ async def test_list_and_watch_leaves_nothing_between(cluster: MemoryCluster) -> 
 async def test_large_subtree_is_listed_in_pages(
     cluster: MemoryCluster, values: bool, recursive: bool, monkeypatch
 ) -> None:
-    """Past the limit of one listing: all nodes come, and then every change since, also those that
-    happened while the pages were read."""
+    """Changes that happen while the pages are read are not lost."""
     monkeypatch.setattr(subtrees, "LIST_ENTRIES_MAX", 10)
     async with client_of(cluster) as client:
         await client.create("/a/sub/deep", make_parents=True)
@@ -286,10 +292,10 @@ async def test_large_subtree_is_listed_in_pages(
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 @pytest.mark.parametrize("values", [True, False])
-async def test_pages_leave_out_what_may_not_be_read(
+async def test_paged_listing_omits_unreadable_znodes(
     cluster: MemoryCluster, values: bool, monkeypatch
 ) -> None:
-    """As a listing in one piece does: another's node does not end the stream."""
+    """An unpaged listing does the same."""
     monkeypatch.setattr(subtrees, "LIST_ENTRIES_MAX", 3)
     async with client_of(cluster) as client:
         for name in ("1", "2", "3", "secret/below"):
@@ -303,8 +309,9 @@ async def test_pages_leave_out_what_may_not_be_read(
 
 @in_virtual_time
 @pytest.mark.parametrize("is_ours", [True, False])
-async def test_a_stream_hears_of_all_since_the_call(cluster: MemoryCluster, is_ours: bool) -> None:
-    """The node that was asked dies before it has answered: what was written meanwhile comes."""
+async def test_watch_misses_no_write_if_the_connection_fails_before_it_is_confirmed(
+    cluster: MemoryCluster, is_ours: bool
+) -> None:
     async with client_of(cluster) as client, client_of(cluster) as other:
         connection = cluster.connection_of(client.session_id)
         connection.is_mute = True
@@ -317,8 +324,7 @@ async def test_a_stream_hears_of_all_since_the_call(cluster: MemoryCluster, is_o
 
 
 @in_virtual_time
-async def test_a_stream_that_is_closed_lets_go_of_who_enters_it(cluster: MemoryCluster) -> None:
-    """No node answers, and then nobody asks any more."""
+async def test_closing_a_stream_ends_a_pending_wait_established(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
         for host in HOSTS:
             cluster.kill(host)
@@ -331,8 +337,9 @@ async def test_a_stream_that_is_closed_lets_go_of_who_enters_it(cluster: MemoryC
 
 
 @in_virtual_time
-async def test_list_and_watch_of_nothing_is_refused(cluster: MemoryCluster) -> None:
-    """A missing node is an error, and leaves no stream."""
+async def test_list_and_watch_of_a_missing_node_raises_no_node_error(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         with pytest.raises(NoNodeError):
             await client.list_and_watch("/nothing")
@@ -340,7 +347,6 @@ async def test_list_and_watch_of_nothing_is_refused(cluster: MemoryCluster) -> N
 
 @in_virtual_time
 async def test_chroot_is_removed_from_events(cluster: MemoryCluster) -> None:
-    """Paths in events are the caller's."""
     async with client_of(cluster, chroot="/app") as client:
         await client.create("/x", make_parents=True)
         async with client.watch("/", recursive=True) as stream:
@@ -353,10 +359,9 @@ async def test_chroot_is_removed_from_events(cluster: MemoryCluster) -> None:
 
 
 @in_virtual_time
-async def test_slow_consumer_is_bounded_and_loses_nothing(
+async def test_watch_pauses_when_its_buffer_is_full_and_resumes_without_losing_events(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Past the bound the stream stops on the server; it resumes when the consumer has caught up."""
     monkeypatch.setattr(watches, "BUFFER_CHANGES_MAX", 10)
     async with client_of(cluster) as one, client_of(cluster) as two:
         stream = one.watch("/", recursive=True)
@@ -378,10 +383,9 @@ async def test_slow_consumer_is_bounded_and_loses_nothing(
 
 
 @in_virtual_time
-async def test_streams_are_renewed_before_anything_else_in_their_order(
+async def test_watches_are_reestablished_in_order_before_queued_requests_are_sent(
     cluster: MemoryCluster,
 ) -> None:
-    """On a new connection: connect, the streams, then what waits."""
     async with client_of(cluster) as client:
         streams = [client.watch(path) for path in ("/a", "/b", "/c")]
         await client.sync()
@@ -397,8 +401,10 @@ async def test_streams_are_renewed_before_anything_else_in_their_order(
 
 
 @in_virtual_time
-async def test_closed_stream_ends_here_and_there(cluster: MemoryCluster) -> None:
-    """Iteration stops after what has arrived; the server forgets the watch."""
+async def test_closing_a_stream_ends_the_iteration_and_removes_the_servers_watch(
+    cluster: MemoryCluster,
+) -> None:
+    """Events that have already arrived are still delivered."""
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.create("/a")
@@ -415,7 +421,6 @@ async def test_closed_stream_ends_here_and_there(cluster: MemoryCluster) -> None
 async def test_stream_closed_before_it_was_established_leaves_no_watch(
     cluster: MemoryCluster,
 ) -> None:
-    """Closing at once tells the server too, when it answers."""
     async with client_of(cluster) as client:
         client.watch("/").close()
         await settle()
@@ -425,7 +430,7 @@ async def test_stream_closed_before_it_was_established_leaves_no_watch(
 
 @in_virtual_time
 async def test_closing_the_client_ends_its_streams(cluster: MemoryCluster) -> None:
-    """A waiting consumer is told, not left hanging."""
+    """A waiting consumer gets ConnectionLostError."""
     client = client_of(cluster)
     async with client:
         stream = client.watch("/")
@@ -436,8 +441,9 @@ async def test_closing_the_client_ends_its_streams(cluster: MemoryCluster) -> No
 
 
 @in_virtual_time
-async def test_stream_that_the_service_ends_says_why(cluster: MemoryCluster) -> None:
-    """What had arrived comes first, then the error."""
+async def test_stream_cancelled_by_the_server_raises_its_error_after_earlier_events(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.create("/a")
@@ -450,8 +456,9 @@ async def test_stream_that_the_service_ends_says_why(cluster: MemoryCluster) -> 
 
 
 @in_virtual_time
-async def test_stream_compacted_while_it_runs_is_listed_afresh(cluster: MemoryCluster) -> None:
-    """A server that cannot keep up with a stream's history says so; the client lists."""
+async def test_watch_gets_a_new_listing_if_the_server_cancels_it_as_compacted(
+    cluster: MemoryCluster,
+) -> None:
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.create("/a")
@@ -470,7 +477,6 @@ async def test_stream_compacted_while_it_runs_is_listed_afresh(cluster: MemoryCl
 
 @in_virtual_time
 async def test_two_readers_of_one_stream_are_refused(cluster: MemoryCluster) -> None:
-    """Each consumer opens a stream of its own."""
     async with client_of(cluster) as client:
         stream = client.watch("/")
         first = asyncio.ensure_future(anext(stream))

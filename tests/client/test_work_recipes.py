@@ -69,7 +69,7 @@ def threads():
 
 @pytest.fixture
 def blocking(hosts, threads):
-    """Closed before the threads are joined."""
+    """A blocking client that is closed before the threads are joined."""
     with sync.connect(hosts) as opened:
         yield opened
 
@@ -94,7 +94,7 @@ async def idle(_):
 
 
 async def test_barrier_blocks_until_removed(client, blocking):
-    """Either client sets, removes and waits."""
+    """Both the asyncio and the blocking client can create, remove and wait for it."""
     barrier, other = Barrier(client, "/b"), blocking.barrier("/b")
     await barrier.wait()
     assert [other.create(), await barrier.create()] == [True, False]
@@ -107,7 +107,7 @@ async def test_barrier_blocks_until_removed(client, blocking):
     other.wait()
 
 
-async def test_double_barrier_runs_rounds_in_step(client, blocking):
+async def test_double_barrier_keeps_participants_in_the_same_round(client, blocking):
     """Tokens increase from round to round."""
     steps = []
 
@@ -129,7 +129,9 @@ async def test_double_barrier_runs_rounds_in_step(client, blocking):
     assert await client.children("/b") == ["round"]
 
 
-async def test_double_barrier_rejects_another_size_and_survives_a_death(hosts, client, blocking):
+async def test_double_barrier_rejects_a_different_size_and_survives_an_ended_session(
+    hosts, client, blocking
+):
     """A participant whose session ends counts as having left."""
     async with connect(hosts) as dying:
         first = asyncio.create_task(DoubleBarrier(dying, "/d", 2).enter())
@@ -158,7 +160,7 @@ async def test_counter_returns_each_value_once(client, blocking):
     assert await counter.add() == 1
 
 
-async def test_queue_order_across_pages(client, blocking):
+async def test_queue_delivers_by_priority_and_then_in_order_across_pages(client, blocking):
     """Delayed and claimed items do not hide the ones behind them."""
     queue, other = WorkQueue(client, "/q"), blocking.work_queue("/q")
     await asyncio.gather(*(queue.put(b"later", priority=0, delay_s=3_600) for _ in range(40)))
@@ -174,7 +176,9 @@ async def test_queue_order_across_pages(client, blocking):
 
 
 async def test_racing_consumers_respect_priorities(client):
-    """A consumer that keeps losing skips ahead only within a priority."""
+    """A consumer that keeps losing the race for an item skips ahead only within the same
+    priority.
+    """
     queue = WorkQueue(client, "/q")
     ids = [await queue.put(b"", priority=priority) for priority in [1] * 10 + [2] * 10]
     jobs = await asyncio.gather(*(queue.get_nowait() for _ in range(10)))
@@ -196,7 +200,7 @@ async def test_a_retried_item_is_not_delivered_early(client, blocking):
 
 
 async def test_redelivery_fences_the_former_consumer(client, blocking):
-    """An error, a deleted claim and a closed session each return the item."""
+    """An error, a deleted claim and a closed session each return the item to the queue."""
     queue = WorkQueue(client, "/q")
     await queue.put(b"x")
     with pytest.raises(KeyError), blocking.work_queue("/q").get() as failed:
@@ -215,7 +219,7 @@ async def test_redelivery_fences_the_former_consumer(client, blocking):
     assert ((await client.get("/result")).data, await queue.size()) == (b"x", 0)
 
 
-def test_a_failed_transaction_returns_the_item(blocking):
+def test_ack_with_a_failing_transaction_returns_the_item_to_the_queue(blocking):
     """The result and the acknowledgement are applied together or not at all."""
     queue = blocking.work_queue("/q")
     queue.put(b"x")
@@ -258,7 +262,7 @@ async def test_a_partition_moves_only_after_its_thread_returns(client, blocking,
     await cancel(task)
 
 
-async def test_a_partitioner_ends_with_an_error_or_its_client(blocking, threads):
+async def test_partitioner_run_ends_on_a_work_error_or_when_its_client_closes(blocking, threads):
     """An error in one partition releases all of them."""
     partitioner = blocking.partitioner("/p", ["a", "b"], "one")
     with pytest.raises(ZeroDivisionError):
@@ -286,8 +290,9 @@ def test_assignment_is_balanced_and_moves_few_partitions():
 
 
 @pytest.mark.parametrize("recipe", ["queue", "barrier", "partitioner"])
-async def test_cancelling_at_any_request_leaves_nothing(client, monkeypatch, recipe):
-    """No ephemeral znode, watch or task remains."""
+async def test_recipe_cancelled_at_any_request_leaves_no_ephemeral_znode_watch_or_task(
+    client, monkeypatch, recipe
+):
     queue = WorkQueue(client, "/q")
     await queue.put(b"x")
     partitioner = Partitioner(client, "/p", ["a"], "one")
@@ -318,8 +323,8 @@ async def test_cancelling_at_any_request_leaves_nothing(client, monkeypatch, rec
 
 
 @pytest.mark.parametrize("explicit", [False, True])
-async def test_every_znode_gets_the_acl(hosts, client, explicit):
-    """The user lacks ADMIN, so it cannot read the hashes that are inherited."""
+async def test_every_recipe_znode_gets_the_explicit_or_inherited_acl(hosts, client, explicit):
+    """The user lacks ADMIN, so it cannot read the password hashes in the inherited ACL."""
     acl = (
         Acl(ALL, "digest", digest_id("admin", "a")),
         Acl(READ | WRITE | CREATE | DELETE, "digest", digest_id("app", "b")),

@@ -1,4 +1,4 @@
-"""Recipes must not repeat or deny a write whose outcome the cluster no longer knows."""
+"""If a write's outcome is unknown, recipes neither repeat it nor report that it was not applied."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ from tests.support.client.virtual import in_virtual_time
 
 @pytest.fixture
 def cluster():
-    """It can forget the outcome of a write at once."""
+    """A cluster that can discard the result of a write at once."""
     return forgetful_cluster()
 
 
 async def across_an_expiry(cluster, client, call, *, is_applied=True):
-    """Interrupt the call's next transaction, and end its session. An applied one is forgotten."""
+    """Interrupt the call's next transaction and expire its session. If the transaction was applied,
+    discard its result.
+    """
     session = client.session_id
 
     def cut_off():
@@ -48,8 +50,7 @@ async def assert_in_doubt(cluster, client, call):
 
 
 @in_virtual_time
-async def test_a_put_is_repeated_only_if_it_was_not_applied(cluster):
-    """Each item is in the queue once."""
+async def test_queue_put_is_retried_only_if_it_was_certainly_not_applied(cluster):
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q")
         await queue.put(b"first")
@@ -61,8 +62,10 @@ async def test_a_put_is_repeated_only_if_it_was_not_applied(cluster):
 
 @pytest.mark.parametrize(("method", "size"), [("ack", 0), ("retry", 1)])
 @in_virtual_time
-async def test_a_job_that_may_be_settled_is_not_reported_lost(cluster, method, size):
-    """GuardError would promise that nothing was committed."""
+async def test_ack_or_retry_with_an_unknown_outcome_does_not_raise_guard_error(
+    cluster, method, size
+):
+    """GuardError would mean that nothing was committed."""
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q")
         await queue.put(b"")
@@ -71,8 +74,8 @@ async def test_a_job_that_may_be_settled_is_not_reported_lost(cluster, method, s
 
 
 @in_virtual_time
-async def test_a_requeued_letter_is_not_reported_missing(cluster):
-    """A second try would not find the letter."""
+async def test_requeue_with_an_unknown_outcome_is_not_retried(cluster):
+    """A retry would not find the dead letter, and would report it as missing."""
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q", max_attempts=1)
         await queue.put(b"")
@@ -84,8 +87,7 @@ async def test_a_requeued_letter_is_not_reported_missing(cluster):
 
 
 @in_virtual_time
-async def test_a_counter_does_not_add_twice(cluster):
-    """The value shows one addition per call."""
+async def test_counter_add_with_an_unknown_outcome_is_not_retried(cluster):
     async with client_of(cluster) as client:
         counter = Counter(client, "/c")
         await counter.add()
@@ -94,8 +96,8 @@ async def test_a_counter_does_not_add_twice(cluster):
 
 
 @in_virtual_time
-async def test_a_barrier_is_not_set_twice(cluster):
-    """A second try would return False, or set a barrier that someone has removed since."""
+async def test_barrier_create_with_an_unknown_outcome_is_not_retried(cluster):
+    """A retry would return False, or recreate a barrier that another client has since removed."""
     async with client_of(cluster) as client:
         barrier = Barrier(client, "/b")
         await barrier.wait()
@@ -103,8 +105,8 @@ async def test_a_barrier_is_not_set_twice(cluster):
 
 
 @in_virtual_time
-async def test_a_claim_in_doubt_is_repeated(cluster):
-    """It has ended with its session in any case."""
+async def test_job_claim_with_an_unknown_outcome_is_retried(cluster):
+    """That is safe because the first claim has ended with its session."""
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q")
         await queue.put(b"item")
@@ -113,8 +115,8 @@ async def test_a_claim_in_doubt_is_repeated(cluster):
 
 
 @in_virtual_time
-async def test_an_unanswered_drain_is_in_doubt(cluster):
-    """The marker exists although the call has timed out."""
+async def test_timeout_of_an_unanswered_drain_is_not_definite(cluster):
+    """The drain marker exists although the call has timed out."""
     async with client_of(cluster) as client, Service(client, "web", address="10.0.0.1", port=80):
         before = set(cluster.nodes)
         cluster.down, cluster.replies_to_lose = {"n1", "n2", "n3"}, 1
@@ -139,8 +141,10 @@ async def cancelled_while_registering(cluster, client, *, is_awaited=True):
 
 @pytest.mark.parametrize("is_awaited", [True, False])
 @in_virtual_time
-async def test_closing_a_service_waits_for_the_znode_of_a_cancelled_start(cluster, is_awaited):
-    """An agent whose command exited at once was still registered when it returned."""
+async def test_service_close_waits_until_the_znode_of_a_cancelled_start_is_deleted(
+    cluster, is_awaited
+):
+    """Otherwise an agent whose command exits at once would still be registered when it returns."""
     async with client_of(cluster) as client:
         service = await cancelled_while_registering(cluster, client, is_awaited=is_awaited)
         await service.close()
@@ -171,8 +175,8 @@ async def test_a_cancelled_start_is_undone_after_an_outage_without_delaying_the_
 
 @pytest.mark.parametrize("name", ["drop_history", "finalize_upgrade"])
 @in_virtual_time
-async def test_an_admin_change_is_in_doubt_once_it_was_sent(cluster, name):
-    """A timeout said "not applied" of a change that cannot be undone."""
+async def test_timeout_of_an_admin_change_is_definite_only_if_it_was_never_sent(cluster, name):
+    """These changes cannot be undone, so the error must not wrongly claim "not applied"."""
 
     def cut_off(request):
         if type(request) is rq.Admin and request.op == getattr(rq, name.upper()):
