@@ -1,4 +1,4 @@
-"""When a leader acts on the reports of an absent session, and when it must not."""
+"""The leader expires a session that servers report as absent, but only if that is safe."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
-def test_a_report_counts_only_in_its_own_term(is_stale):
-    """A leader in between may have acknowledged a heartbeat."""
+def test_an_absence_report_from_an_earlier_term_does_not_expire_the_session(is_stale):
+    """Another leader may have acknowledged a heartbeat since then."""
     trio = Trio()
     trio.pass_ms(15_000)
     leader, follower = trio.leader, trio.follower
@@ -32,8 +32,10 @@ def test_a_report_counts_only_in_its_own_term(is_stale):
 
 
 @pytest.mark.parametrize("is_outgoing", [False, True])
-def test_a_heartbeat_on_an_older_connection_outlasts_a_change_of_leader(is_outgoing):
-    """An HTTP client returns to a server that has yet to apply its attach to another one."""
+def test_a_heartbeat_on_a_superseded_connection_still_counts_after_a_leader_change(is_outgoing):
+    """An HTTP client can return to a server that has not yet applied the session's move to another
+    server.
+    """
     trio = Trio()
     lagging, other = (it for it in trio.servers if it is not trio.leader)
     client = lagging.client(timeout_ms=10_000)

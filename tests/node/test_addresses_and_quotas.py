@@ -1,4 +1,4 @@
-"""What the store decides, seen through a node: callers known by address, quotas that are passed."""
+"""IP ACLs, quotas and history requests, tested through a server."""
 
 from __future__ import annotations
 
@@ -25,12 +25,11 @@ def client() -> Peer:
 
 
 def history(path: str) -> rq.Admin:
-    """All that is kept."""
+    """Return a request for the history of a znode."""
     return rq.Admin(rq.HISTORY, {"path": path})
 
 
-def test_a_callers_address_opens_nodes_to_it(client: Peer) -> None:
-    """For writes, reads and history alike, without a credential."""
+def test_a_matching_ip_acl_allows_writes_reads_and_history(client: Peer) -> None:
     assert client.call(rq.Create("/a", b"1", INSIDE, 0, 0)).code == 0
     assert client.call(put("/a", b"2")).code == 0
     assert client.call(get("/a")).body[0] == b"2"
@@ -40,8 +39,10 @@ def test_a_callers_address_opens_nodes_to_it(client: Peer) -> None:
     assert [row["data"] for row in rows] == [b"2", b"1"]
 
 
-def test_another_address_keeps_them_closed(client: Peer) -> None:
-    """Rows of history are judged one by one, the node by its ACL of today."""
+def test_an_ip_acl_for_another_network_denies_writes_reads_and_history(client: Peer) -> None:
+    """History is checked against the znode's current ACL, and each row against the ACL at its
+    revision.
+    """
     assert client.call(rq.Create("/a", b"1", OUTSIDE, 0, 0)).code == 0
     for request in (put("/a", b"2"), get("/a"), history("/a")):
         assert client.call(request).code == NoAuthError.code
@@ -53,10 +54,9 @@ def test_another_address_keeps_them_closed(client: Peer) -> None:
     assert [row["kind"] for row in rows] == ["acl", "created"]
 
 
-def test_a_quota_that_is_passed_is_told_to_the_client_and_to_the_operator(
+def test_an_exceeded_quota_is_reported_to_the_client_and_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The client hears why; the leader's log names the subtree."""
     single = Single()
     client = single.client()
     quota_path = "/zookeeper/quota/a"
@@ -79,7 +79,7 @@ def test_a_quota_that_is_passed_is_told_to_the_client_and_to_the_operator(
 
 
 @pytest.mark.parametrize(("size", "pages"), [(900_000, [1] * 11), (120_000, [5, 5, 1])])
-async def test_a_history_of_large_values_comes_in_parts(client, size, pages) -> None:
+async def test_a_history_of_large_values_is_returned_in_pages(client, size, pages) -> None:
     """One reply would take too long to build, so the client library requests further pages."""
     client.call(create("/a"))
     for at in range(12):
@@ -98,8 +98,9 @@ async def test_a_history_of_large_values_comes_in_parts(client, size, pages) -> 
 
 
 @pytest.mark.parametrize("limit", [0, 10])
-def test_a_closed_directory_is_not_listed(client: Peer, limit: int) -> None:
-    """Whatever was read before it, in pages or not."""
+def test_listing_an_unreadable_directory_is_denied_regardless_of_earlier_reads(
+    client: Peer, limit: int
+) -> None:
     client.call(create("/open"))
     client.call(rq.Create("/closed", b"", OUTSIDE, 0, 0))
     for before in ("/open", "/closed", "/missing", "/open"):
@@ -108,8 +109,10 @@ def test_a_closed_directory_is_not_listed(client: Peer, limit: int) -> None:
         assert listed.code == NoAuthError.code
 
 
-def test_history_shows_no_hash_of_a_password(client: Peer) -> None:
-    """Whoever reads a node may ask who wrote it, without a session: an unsalted hash is guessed."""
+def test_history_shows_password_hashes_only_with_admin_permission(client: Peer) -> None:
+    """Any reader of a znode can request its history, even without a session, and an unsalted hash
+    can be cracked.
+    """
     assert client.call(rq.Auth("digest", b"alice:secret")).code == 0
     client.call(create("/a"))
     client.call(rq.SetAcl("/a", (Acl(READ, "world", "anyone"), Acl(ALL, "auth", "")), -1))
@@ -121,7 +124,7 @@ def test_history_shows_no_hash_of_a_password(client: Peer) -> None:
 
 
 async def test_a_page_of_history_ends_between_two_revisions(client: Peer) -> None:
-    """The next one begins before a revision, whatever else that did to the node."""
+    """The cursor is a revision, so a page that ended within one would lose changes."""
     client.call(create("/a", b"1"))
     client.call(rq.Multi((rq.Delete("/a", -1), create("/a", b"2"))))
     client.call(put("/a", b"3"))
@@ -133,8 +136,10 @@ async def test_a_page_of_history_ends_between_two_revisions(client: Peer) -> Non
     assert [row["kind"] for row in rows] == ["data", "created", "deleted", "created"]
 
 
-def test_a_transaction_counts_one_subtree_at_most_at_level_1(client: Peer) -> None:
-    """Hundreds of counts in one entry would hold up every member for minutes."""
+def test_a_multi_may_create_only_one_quota_stats_znode_at_feature_level_1(client: Peer) -> None:
+    """Each creation counts a subtree, and hundreds in one entry would stall every member for
+    minutes.
+    """
     quota_path = "/zookeeper/quota/a"
     stats = f"{quota_path}/zookeeper_stats"
     client.call(create("/a"))

@@ -1,4 +1,4 @@
-"""A call passed to the leader whose answer is lost: nobody is told that it did not happen."""
+"""An admin call forwarded to the leader fails with an indefinite error if its reply is lost."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from coord.raft import NodeId
 
 
 def passing() -> tuple[PeerCalls, list[Any]]:
-    """A follower's calls, one of which is on its way to the leader, and that call's answers."""
+    """Return a follower's PeerCalls with one pending call to the leader, and a list of
+    its results.
+    """
     driver: Any = SimpleNamespace(post=lambda *_: None)
     calls = PeerCalls(driver)
     told: list[Any] = []
@@ -23,8 +25,8 @@ def passing() -> tuple[PeerCalls, list[Any]]:
     return calls, told
 
 
-def test_silence_of_the_leader_leaves_doubt() -> None:
-    """No answer in time: it may still happen."""
+def test_a_forwarded_call_that_times_out_fails_with_an_indefinite_error() -> None:
+    """The leader may still execute the call."""
     calls, told = passing()
     calls.expire()  # The call is younger than one period.
     assert not told
@@ -32,15 +34,15 @@ def test_silence_of_the_leader_leaves_doubt() -> None:
     doubtful(told)
 
 
-def test_a_new_leader_leaves_doubt() -> None:
-    """The old one may have done it."""
+def test_a_leader_change_fails_a_forwarded_call_with_an_indefinite_error() -> None:
+    """The old leader may have executed the call."""
     calls, told = passing()
     calls.on_leadership()
     doubtful(told)
 
 
 def doubtful(told: list[Any]) -> None:
-    """One answer, which does not say that nothing happened."""
+    """Assert that the only result is an indefinite ConnectionLostError."""
     (error,) = told
     assert isinstance(error, ConnectionLostError)
     assert not error.definite

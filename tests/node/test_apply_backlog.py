@@ -1,4 +1,4 @@
-"""A backlog of apply delays writes, but costs no client its session or its connection."""
+"""An apply backlog delays writes, but does not end any client's session or connection."""
 
 from __future__ import annotations
 
@@ -42,7 +42,9 @@ def keep_reconnecting(trio, server, request):
 @pytest.mark.slow
 @pytest.mark.parametrize("seen", ["nothing new", "a later revision", "its own open"])
 def test_a_client_that_keeps_reconnecting_keeps_its_session(trio, seen):
-    """Its handshake waits for the tree, or for a session that the server does not know yet."""
+    """Its handshake waits for a revision or a session that the lagging server has not
+    applied yet.
+    """
     lagging = trio.follower
     if seen == "its own open":
         lagging.stop_applying()
@@ -59,8 +61,7 @@ def test_a_client_that_keeps_reconnecting_keeps_its_session(trio, seen):
     assert is_open(trio, session)
 
 
-def test_a_handshake_with_a_wrong_secret_keeps_no_session_alive(trio):
-    """Not even while it waits for a revision."""
+def test_a_waiting_handshake_with_a_wrong_secret_does_not_keep_the_session_alive(trio):
     session = trio.leader.client(TIMEOUT_MS).conn.session
     trio.pass_ms(100)
     lagging = trio.follower
@@ -87,8 +88,7 @@ def test_a_client_whose_socket_is_not_read_keeps_its_session(trio):
     assert not client.link.is_paused
 
 
-def test_a_waiting_write_is_not_proposed_again_and_again(trio):
-    """It is committed, so its missing result is no sign that it was lost."""
+def test_a_committed_write_that_waits_for_apply_is_not_resent_repeatedly(trio):
     lagging = trio.follower
     client = lagging.client(60_000)
     lagging.stop_applying()
@@ -117,7 +117,7 @@ def is_answered(trio, client):
     return client.reply(xid) is not None
 
 
-def test_a_new_leader_takes_heartbeats_before_it_has_applied_its_backlog(trio):
+def test_a_new_leader_accepts_heartbeats_before_it_has_applied_its_backlog(trio):
     """Native heartbeats are answered, and ZooKeeper clients are not disconnected."""
     lagging = trio.follower
     natives = [server.client() for server in trio.servers]

@@ -24,8 +24,7 @@ def job_of(single, *roles):
     return operator, logged_in(single, change(operator, "create_token", name="job"))
 
 
-def test_the_grant_allows_backups_only():
-    """Until it is revoked."""
+def test_the_backup_grant_allows_only_backups_and_can_be_revoked():
     operator, job = job_of(Single(feature_level=FEATURE_LEVEL), "backups")
     _, length, checksum = job.call(BACKUP).body
     read = rq.Admin(rq.BACKUP_READ, {"checksum": checksum, "offset": 0})
@@ -47,23 +46,21 @@ def test_the_grant_allows_backups_only():
         (["admin", "backups"], [0, 0, 0]),
     ],
 )
-def test_the_grant_adds_to_those_of_other_roles(roles, codes):
-    """It neither weakens nor replaces another grant on the root."""
+def test_the_backup_grant_combines_with_the_grants_of_other_roles(roles, codes):
     _, job = job_of(Single(feature_level=FEATURE_LEVEL), *roles)
 
     assert [job.call(it).code for it in (BACKUP, get("/app"), put("/app", b"x"))] == codes
 
 
-def test_the_grant_is_on_the_root():
-    """A backup cannot be limited to a subtree."""
+def test_a_backup_grant_on_a_subtree_is_rejected():
     operator = Single(feature_level=FEATURE_LEVEL).client(LOCAL)
     reply = operator.call(request("add_role", role="r", grants=[["/app", "backup"]]))
 
     assert reply.code == BadArgumentsError.code
 
 
-def test_the_grant_waits_for_feature_level_3():
-    """A server of release 0.2.0 would fail on it."""
+def test_the_backup_grant_is_rejected_below_feature_level_3():
+    """A server of release 0.2.0 would fail on this grant."""
     operator = Single(feature_level=2).client(LOCAL)
     change(operator, "add_role", role="r")
     changes = (

@@ -15,7 +15,7 @@ CREATE = rq.Create("/a", b"", OPEN, 0, 0)
 
 
 def fill(*servers):
-    """Take all their free space, and let them notice."""
+    """Fill the servers' disks, and make them check their free space."""
     for server in servers:
         server.disk.free_bytes = 0
         server.store.space.look()
@@ -23,7 +23,7 @@ def fill(*servers):
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_the_clients_of_one_full_server_keep_writing(role):
-    """They need not know another server."""
+    """The clients may have no other server's address."""
     trio = Trio()
     server = getattr(trio, role)
     peer = server.client()
@@ -37,8 +37,8 @@ def test_the_clients_of_one_full_server_keep_writing(role):
     assert not server.node.statistics().writes_allowed, "the operator is still told"
 
 
-def test_a_full_server_refuses_when_the_majority_is_full_too():
-    """The error says how to find what to delete."""
+def test_a_full_server_rejects_writes_when_the_majority_is_full_too():
+    """The error points to `coord du` for finding data to delete."""
     trio = Trio()
     peer = trio.follower.client()
     fill(*(it for it in trio.servers if it is not trio.leader))
@@ -51,7 +51,7 @@ def test_a_full_server_refuses_when_the_majority_is_full_too():
     assert "`coord du`" in reply.body[0]
 
 
-def test_a_full_disk_does_not_lift_the_quota(monkeypatch):
+def test_the_storage_quota_is_enforced_on_a_server_with_a_full_disk(monkeypatch):
     """The other servers have disk space, but the data is too large."""
     trio = Trio()
     peer = trio.follower.client()
@@ -66,8 +66,8 @@ def test_a_full_disk_does_not_lift_the_quota(monkeypatch):
     assert "`coord du`" in reply.body[0]
 
 
-def test_a_full_cluster_keeps_refusing_under_a_new_leader():
-    """That leader has no reports of the others' disks at first."""
+def test_a_full_cluster_keeps_rejecting_writes_under_a_new_leader():
+    """At first, the new leader has no reports about the other servers' disks."""
     trio = Trio()
     peers = [it.client() for it in trio.servers]
     fill(*trio.servers)
@@ -86,8 +86,8 @@ def test_a_full_cluster_keeps_refusing_under_a_new_leader():
     assert trio.leader is successor
 
 
-def test_a_server_that_starts_full_waits_for_the_leader_before_it_accepts():
-    """The others may be full too."""
+def test_a_server_that_starts_full_accepts_no_writes_before_the_leaders_first_report():
+    """The other servers may be full too."""
     server = Trio().follower
     fill(server)
 
@@ -96,8 +96,8 @@ def test_a_server_that_starts_full_waits_for_the_leader_before_it_accepts():
     assert not spaces.accepts_writes()
 
 
-def test_a_server_that_starts_full_does_not_blame_the_other_disks(monkeypatch):
-    """It logged that no majority had space before it had heard from anyone."""
+def test_a_server_that_starts_full_reports_only_a_local_disk_shortage(monkeypatch):
+    """It has no reports yet, so it must not claim that a majority lacks space."""
     server = Trio().follower
     fill(server)
     spaces = SpaceTracker(server.id, server.node.raft, server.store, server.node.is_linked)

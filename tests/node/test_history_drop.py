@@ -1,4 +1,4 @@
-"""Dropping history on an operator's request, and to make room on full disks."""
+"""Dropping history on an operator's request, and to free space on full disks."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def stored(server):
         return b"".join(record for table in tables for _, record in txn.scan(table, b""))
 
 
-def test_a_replaced_value_is_gone_from_every_server():
-    """Also if it was replaced by the last write, whose block of history is not complete."""
+def test_dropping_history_removes_a_replaced_value_from_every_server():
+    """The value is replaced by the last write, whose block of history is still incomplete."""
     trio = Trio()
     peer = trio.follower.client()
     peer.call(create("/password", SECRET))
@@ -46,8 +46,7 @@ def test_a_replaced_value_is_gone_from_every_server():
     assert peer.call(get("/password")).body[0] == b"new"
 
 
-def test_the_log_says_why_history_is_missing(caplog):
-    """Once, on the server that was asked."""
+def test_a_drop_of_history_is_logged_once_with_its_cause(caplog):
     trio = Trio()
     trio.leader.client().call(create("/a"))
 
@@ -57,8 +56,7 @@ def test_the_log_says_why_history_is_missing(caplog):
     assert logged == [(floor, "an operator requested it")]
 
 
-def test_later_history_is_kept():
-    """Only the block of the given revision and earlier ones go."""
+def test_history_after_the_block_of_the_given_revision_is_kept():
     trio = Trio()
     peer = trio.leader.client()
     first = peer.call(create("/a")).revision
@@ -79,8 +77,7 @@ def test_later_history_is_kept():
         (FEATURE_LEVEL, LOCAL, {"through": "all"}, BadArgumentsError),
     ],
 )
-def test_refusals(level, address, arguments, error):
-    """Nothing is dropped."""
+def test_an_invalid_or_unauthorized_request_drops_no_history(level, address, arguments, error):
     single = Single(feature_level=level)
 
     assert drop(Peer(single, address), single, **arguments).code == error.code
@@ -106,7 +103,7 @@ def full_trio(*missing):
 
 
 @pytest.mark.slow
-def test_a_server_with_space_says_that_the_others_lack_it():
+def test_the_no_space_error_of_a_server_with_space_refers_to_the_other_servers():
     """Freeing space on this server would not help."""
     reply = full_trio(1_000_000, 1_000_000).leader.client().call(put("/a", b"x"))
 
@@ -118,8 +115,8 @@ def test_a_server_with_space_says_that_the_others_lack_it():
 @pytest.mark.parametrize(
     "missing", [(1_000_000,) * 3, (1_000_000, 1_000_000), (30_000_000, 1_000_000, 1_000_000)]
 )
-def test_history_makes_room_when_the_cluster_refuses_writes(caplog, missing):
-    """The error says to delete znodes, but history kept their values."""
+def test_history_is_dropped_automatically_when_full_disks_block_writes(caplog, missing):
+    """Deleting znodes would not free space, because history keeps their values."""
     trio = full_trio(*missing)
     assert trio.leader.client().call(put("/a", b"x")).code == NoSpaceError.code
 
@@ -142,7 +139,9 @@ def test_history_makes_room_when_the_cluster_refuses_writes(caplog, missing):
     ],
 )
 def test_history_is_kept_if_dropping_it_is_needless_or_would_not_help(missing):
-    """The cluster can do without one server, and other files may have filled a majority's disks."""
+    """Writes continue with one full server. If other files have filled a majority's disks, dropping
+    history would not free enough space.
+    """
     trio = full_trio(*missing)
 
     trio.pass_ms(10_000)
@@ -153,7 +152,6 @@ def test_history_is_kept_if_dropping_it_is_needless_or_would_not_help(missing):
 @pytest.mark.slow
 @pytest.mark.parametrize("missing_bytes", range(3_000_000, 9_000_000, 1_000_000))
 def test_history_is_dropped_only_if_writes_then_resume(missing_bytes):
-    """Also when nearly all of it would have to go."""
     trio = full_trio(*[missing_bytes] * 3)
 
     trio.pass_ms(30_000)

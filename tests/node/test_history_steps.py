@@ -116,8 +116,8 @@ def test_a_replay_does_not_reveal_a_znode_whose_delete_is_trimmed_meanwhile(monk
     assert (single.node.reader.floor, changes(watcher)) == (deleted, [])
 
 
-def test_alternating_lookups_decode_each_delete_once(log, monkeypatch):
-    """Two sessions created their ephemeral znodes in turn."""
+def test_acl_lookups_that_alternate_between_two_deletes_decode_each_only_once(log, monkeypatch):
+    """This pattern arises when two sessions created their ephemeral znodes alternately."""
     delete_alternately(log, 2)
     pieces = results_of(monkeypatch, history, "unpack_changes")
 
@@ -127,8 +127,8 @@ def test_alternating_lookups_decode_each_delete_once(log, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("limit", ["KEPT_ROWS_MAX", "KEPT_BYTES_MAX"])
-def test_many_short_searches_pause(usual, limit, monkeypatch):
-    """The cache has room for one row, so each lookup decodes 50 changes."""
+def test_many_short_acl_lookups_are_spread_over_steps(usual, limit, monkeypatch):
+    """The cache holds only one row, so each lookup decodes 50 changes."""
     monkeypatch.setattr(last_acls, limit, 1)
     delete_alternately(usual, 12)
     pieces = results_of(monkeypatch, history, "unpack_changes")
@@ -141,8 +141,9 @@ def test_many_short_searches_pause(usual, limit, monkeypatch):
     assert 12 < most_per_step(usual, steps(), pieces) <= 41
 
 
-def test_a_prepared_check_of_a_deleted_znode_reads_nothing(log, reads, monkeypatch):
-    """The decision lasts until the znode is created again."""
+def test_the_access_check_of_a_deleted_znode_is_cached_until_it_is_recreated(
+    log, reads, monkeypatch
+):
     monkeypatch.setattr(last_acls, "KEPT_ROWS_MAX", 1)
     delete_alternately(log, 2)
     checks = Checks(log, ())
@@ -156,8 +157,8 @@ def test_a_prepared_check_of_a_deleted_znode_reads_nothing(log, reads, monkeypat
     assert not checks.may_read("/d/0")
 
 
-def test_a_quick_lookup_gives_up_on_a_long_search(log, reads):
-    """It grants nothing then, and the next batch has a new budget."""
+def test_quick_last_acl_denies_access_if_the_search_exceeds_its_budget(log, reads):
+    """The budget is reset for the next batch."""
     delete_all(log)
     reads.clear()
 
@@ -169,7 +170,7 @@ def test_a_quick_lookup_gives_up_on_a_long_search(log, reads):
 
 
 @pytest.mark.slow
-def test_a_replay_counts_rows_without_changes(usual, reads):
+def test_rows_without_changes_count_towards_the_size_of_a_replay_step(usual, reads):
     """The journal has 100 blocks of opened sessions."""
     seen, found = usual.reader.revision, []
     usual.apply_all(*[commands.open_session(10_000, b"hash", "", "test")] * 6_400)
@@ -253,7 +254,7 @@ def test_the_search_for_earlier_deletes_counts_inline_changes(usual, monkeypatch
 
 @pytest.mark.parametrize("rows", [1, 12])
 def test_the_web_ui_does_not_read_a_long_history_in_one_step(log, reads, rows, monkeypatch):
-    """Pages reload instead."""
+    """The UI reloads its pages instead."""
     seen = log.reader.revision
     delete_alternately(log, rows)
     assert len(gather(log.reader, seen)["/d"]) == len(PATHS) - 1
@@ -265,7 +266,9 @@ def test_the_web_ui_does_not_read_a_long_history_in_one_step(log, reads, rows, m
 
 
 def test_a_contender_does_not_search_a_large_delete_for_its_lock_path(log, reads):
-    """The leader deletes each lock path in a transaction of its own."""
+    """The leader deletes each idle lock path in a separate transaction, so a large delete is never
+    such a cleanup.
+    """
     delete_all(log)
     reads.clear()
     contender = create(f"/d/{CONTENDER}")._replace(mode=CreateMode.EPHEMERAL_SEQUENTIAL)
@@ -335,7 +338,7 @@ def test_pages_of_a_past_revision_have_each_long_name_once(log, view, monkeypatc
 
 
 def test_a_page_of_the_log_has_a_limited_number_of_entries(monkeypatch):
-    """The applied index tells the client that more follow."""
+    """The client uses the applied index in the reply to detect that more entries follow."""
     monkeypatch.setattr(admin, "LOG_TAIL_ENTRIES_MAX", 3)
     single = Single()
     peer = single.client()

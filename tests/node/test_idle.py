@@ -37,7 +37,7 @@ def test_an_idle_leader_wakes_once_for_each_heartbeat():
 
 @pytest.mark.parametrize("phase_ms", range(10, HEARTBEAT_MS, TICK_MS))
 def test_a_sleeping_follower_campaigns_within_a_tick_of_losing_its_leader(phase_ms):
-    """The follower of the first rank wins, wherever in its sleep the link closes."""
+    """The first-ranked follower wins, at whatever point of its sleep the link closes."""
     trio = Trio()
     trio.pass_ms(phase_ms)
     dead = trio.leader
@@ -51,7 +51,7 @@ def test_a_sleeping_follower_campaigns_within_a_tick_of_losing_its_leader(phase_
     assert others[0].node.raft.is_leader
 
 
-def test_a_ping_through_a_follower_needs_no_round():
+def test_a_ping_through_a_follower_is_confirmed_without_a_read_round():
     """The follower and the leader are a majority."""
     trio = Trio()
     client = trio.follower.client()
@@ -65,8 +65,8 @@ def test_a_ping_through_a_follower_needs_no_round():
 
 
 @pytest.mark.parametrize("sender", ["older release", "later term", "other incarnation"])
-def test_any_other_batch_waits_for_a_round(sender):
-    """It does not show that a majority was in the leader's term."""
+def test_session_heartbeats_without_the_current_term_and_incarnation_need_a_read_round(sender):
+    """Such a batch does not prove that a majority is in the leader's term."""
     trio = Trio()
     leader, follower = trio.leader, trio.follower
     term, incarnation = leader.node.raft.term, follower.store.incarnation
@@ -89,8 +89,8 @@ def test_any_other_batch_waits_for_a_round(sender):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_raft_acts_on_no_tick_before_its_deadline(role):
-    """Without answers, it goes through heartbeats, stepping down and campaigns."""
+def test_raft_does_nothing_on_ticks_before_its_reported_deadline(role):
+    """Raft gets no replies here, so the loop covers heartbeats, stepping down and campaigns."""
     raft = getattr(Trio(), role).node.raft
     for _ in range(50):
         before = raft.role

@@ -65,14 +65,14 @@ def outcomes(level):
 
 
 @pytest.mark.slow
-def test_acls_and_errors_are_the_same_at_both_levels():
+def test_inherited_acls_and_errors_are_the_same_whether_gateway_or_apply_resolves_them():
     before, after = list(outcomes(INHERIT_LEVEL - 1)), list(outcomes(INHERIT_LEVEL))
     assert after == before
     assert len({acls[0] for _, code, acls in after if not code}) > len(PARENTS)
 
 
 @pytest.mark.parametrize(("level", "proposed"), [(INHERIT_LEVEL - 1, 1), (INHERIT_LEVEL, 3)])
-def test_a_rule_enters_the_log_only_if_every_member_can_apply_it(level, proposed):
+def test_an_inherit_acl_entry_enters_the_log_only_if_every_member_can_apply_it(level, proposed):
     single = Single(feature_level=level)
     peer, child = logged_in(single, b"app:secret"), rq.Create("/p/", b"", (RECIPE_PATH,), 2, 0)
     single.hands.disk_works, before = False, single.node.driver.log_end
@@ -96,6 +96,6 @@ def test_a_burst_that_copies_a_long_acl_lets_another_client_write(in_multi):
     assert {peer.reply(xid).code for xid in xids} == {0}
 
 
-def test_a_zookeeper_client_cannot_send_a_rule():
+def test_an_inherit_acl_entry_from_a_zookeeper_client_is_rejected():
     peer = zk.zoo(Single(feature_level=INHERIT_LEVEL))
     assert peer.call(zk.create("/a", acl=[RECIPE_PATH])).err == InvalidAclError.code

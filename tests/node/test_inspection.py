@@ -1,4 +1,4 @@
-"""The diagnostics and activity requests, on a hand-driven node."""
+"""The diagnostics and activity requests, on a simulated server."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def _paths(report):
     return {path: (reads, writes) for path, reads, writes in report["paths"]}
 
 
-def test_requests_are_sampled_only_while_someone_asks():
-    """Without coord top, a request pays nothing and no path is remembered."""
+def test_requests_are_sampled_only_while_activity_reports_are_requested():
+    """Unless coord top is running, requests have no sampling overhead and no path is stored."""
     single = Single()
     client, watcher = single.client(), Peer(single, LOCAL)
     client.call(create("/before"))
@@ -108,7 +108,8 @@ def test_a_long_path_is_shortened():
     assert [len(path) for path in _paths(_report(watcher))] == [sampler.TEXT_CHARS_MAX + 1]
 
 
-def test_the_usage_of_sessions_counts_an_uncommitted_session_as_the_limit_does():
+def test_session_usage_includes_an_uncommitted_session():
+    """The session limit counts it too."""
     single = Single(sessions_max=1)
     Peer(single).send(rq.Connect(0, b"", 10_000, 0, "test"))
 
@@ -117,7 +118,7 @@ def test_the_usage_of_sessions_counts_an_uncommitted_session_as_the_limit_does()
     assert usage["sessions"] == [1, 1]
 
 
-def test_diagnostics_report_usage_and_forget_old_refusals():
+def test_diagnostics_report_usage_and_only_recent_limit_hits():
     """A limit that was hit once must not fail every later coord doctor."""
     single = Single(sessions_max=1)
     client = single.client()
@@ -137,7 +138,7 @@ def test_diagnostics_report_usage_and_forget_old_refusals():
     assert _report(watcher, rq.DIAGNOSTICS)["limit_hits"] == {}
 
 
-def test_security_settings_are_for_operators():
+def test_diagnostics_show_security_settings_only_to_operators():
     """An anonymous client does not learn whether it is audited."""
 
     class Audited(NoHost):
@@ -151,8 +152,7 @@ def test_security_settings_are_for_operators():
 
 
 @pytest.mark.parametrize("op", [rq.DIAGNOSTICS, rq.ACTIVITY])
-def test_bad_requests_are_refused(op):
-    """Malformed arguments, an unknown server and a missing login each get their error."""
+def test_bad_arguments_an_unknown_server_and_a_missing_login_are_rejected(op):
     peer = Peer(Single())
     for arguments in {"server": "1"}, {"interval_ms": 0}, {"interval_ms": 2**60}:
         assert peer.call(rq.Admin(op, arguments)).code == BadArgumentsError.code
@@ -161,8 +161,8 @@ def test_bad_requests_are_refused(op):
     assert stranger.call(rq.Admin(op, {})).code == NoAuthError.code
 
 
-def test_a_report_from_a_silent_follower_outlives_the_leader_and_names_the_follower():
-    """The request has nothing to do with the leader, so neither has its error."""
+def test_a_request_to_an_unresponsive_follower_survives_a_leader_change_and_times_out():
+    """The request does not involve the leader, so the error names the follower."""
     trio = Trio()
     asked, silent = trio.leader, trio.follower
     silent.drops = (AdminAnswer,)

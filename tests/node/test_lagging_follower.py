@@ -1,4 +1,4 @@
-"""A follower that lags decides nothing about a write from its outdated tree."""
+"""A lagging follower does not check or resolve a write against its outdated tree."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def answer_after_catching_up(trio, lagging, client, request):
 @pytest.mark.parametrize("in_transaction", [False, True])
 @pytest.mark.parametrize("level", [INHERIT_LEVEL - 1, INHERIT_LEVEL])
 def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, level):
-    """With the old one, the znode of a private lock would be writable by everyone."""
+    """With the outdated ACL, the znode of a private lock would be writable by everyone."""
     trio = Trio(level)
     lagging, admin = trio.follower, trio.leader.client()
     client = lagging.client()
@@ -47,8 +47,7 @@ def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, lev
     assert trio.leader.node.reader.acl("/lock/c")[0] == PRIVATE
 
 
-def test_a_znode_inherits_the_acl_that_its_own_pipeline_has_set():
-    """The set_acl is still in flight when the create arrives."""
+def test_a_znode_inherits_the_acl_of_a_set_acl_that_is_still_in_flight():
     trio = Trio()
     client = trio.leader.client()
     client.call(auth(b"app:secret"))
@@ -61,7 +60,7 @@ def test_a_znode_inherits_the_acl_that_its_own_pipeline_has_set():
 
 
 def test_a_deleted_ephemeral_does_not_count_toward_the_limit():
-    """Another client has deleted it."""
+    """Another client has deleted the znode, and the follower has not applied that yet."""
     trio = Trio(ephemerals_per_session_max=1)
     lagging = trio.follower
     client = lagging.client()
@@ -73,8 +72,10 @@ def test_a_deleted_ephemeral_does_not_count_toward_the_limit():
     assert answer_after_catching_up(trio, lagging, client, second).code == 0
 
 
-def test_a_zookeeper_client_can_set_a_znode_whose_name_only_others_can_create():
-    """The name is refused only if no such znode exists."""
+def test_a_zookeeper_client_can_set_a_new_znode_with_a_name_above_uffff():
+    """Only native clients can create such a name. ZooKeeper clients get an error only if the znode
+    does not exist.
+    """
     trio, path = Trio(), "/\N{GRINNING FACE}"
     lagging = trio.follower
     client = zk.zoo(lagging)

@@ -1,4 +1,4 @@
-"""A server's status shows what keeps new clients out."""
+"""A server's status reports conditions that prevent new clients from connecting."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def _lockouts(single):
     return [it.text for it in view.lockouts]
 
 
-def test_a_certificate_expires_by_the_clock_of_its_server():
+def test_the_status_reports_a_certificate_that_has_expired_by_the_servers_clock():
     single = Single()
     node = single.node
     tls = {"expires_ms": node.clock.wall_ms() + 500, "lifetime_ms": 1_000, "ca_expires_ms": None}
@@ -23,7 +23,7 @@ def test_a_certificate_expires_by_the_clock_of_its_server():
     assert _lockouts(single) == ["its certificate has expired"]
 
 
-def test_the_last_session_closes_the_cluster_to_new_clients():
+def test_the_status_reports_that_the_session_limit_is_reached():
     single = Single()
     single.node.settings = replace(single.node.settings, sessions_max=2)
     single.client()

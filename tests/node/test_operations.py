@@ -1,4 +1,4 @@
-"""Every operation is declared, and a server treats it as its declaration says."""
+"""Every operation is declared in OPERATIONS or ADMIN, and a server enforces that declaration."""
 
 from __future__ import annotations
 
@@ -105,8 +105,10 @@ def test_every_request_class_and_opcode_is_declared_once():
     assert set(native.WRITES) == {OPERATIONS[kind].opcode for kind in SEQUENCED}
 
 
-def test_every_logged_operation_needs_a_permission_on_its_first_field():
-    """Apply reads the path from there, and stops at an operation that has no permission."""
+def test_every_logged_operation_declares_a_permission_and_has_path_as_first_field():
+    """Apply reads the path from the first field, and stops at an operation that declares no
+    permission.
+    """
     checked = role_permissions(Effect.WRITE, Effect.CONDITION)
     assert set(checked) == LOGGED - {rq.Multi, rq.Refuse}
     assert {kind._fields[0] for kind in checked} == {"path"}
@@ -121,7 +123,7 @@ def test_audited_fields_exist_and_hold_no_bytes():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", USE_A_ZNODE)
-def test_roles_confine_every_operation(kind):
+def test_roles_restrict_every_operation(kind):
     """A grant on another subtree allows nothing, and a read grant allows no write."""
     for request in _forms(kind):
         assert _is_denied(_user("/other", "admin"), request)
@@ -129,8 +131,10 @@ def test_roles_confine_every_operation(kind):
 
 
 @pytest.mark.parametrize("kind", ZNODE_WRITES)
-def test_acls_confine_every_write(kind):
-    """No declaration can do this, because each write checks an ACL in its own order of errors."""
+def test_every_write_is_denied_by_a_read_only_acl(kind):
+    """The declarations cannot enforce this, because each write checks the ACL at a different point
+    among its other checks.
+    """
     peer = Single(feature_level=FEATURE_LEVEL).client()
     read_only = (OPEN[0]._replace(perms=READ),)
     assert peer.call(rq.Create("/app", b"", read_only, 0, 0)).code == 0
@@ -166,7 +170,7 @@ def test_a_retry_after_a_restart_gets_the_same_reply(kind, tmp_path):
 @pytest.mark.parametrize("kind", [it for it in USE_A_ZNODE if it in LOGGED])
 @pytest.mark.parametrize("level", [1, 3])
 def test_a_new_kind_of_entry_needs_a_feature_level(kind, level):
-    """The releases with these levels know only the kinds below, and would stop at any other."""
+    """Releases at these levels support only the kinds in ``known``, and would stop at any other."""
     known = {rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Check, rq.Compare, rq.Guard}
     peer = Single(feature_level=level).client()
     for request in _forms(kind):
@@ -207,7 +211,7 @@ def test_an_undeclared_request_is_refused():
 
 
 @pytest.mark.parametrize("write", _forms(rq.Set))
-def test_apply_stops_at_a_write_whose_permission_it_does_not_know(write, monkeypatch):
+def test_apply_stops_the_server_at_a_write_without_a_declared_permission(write, monkeypatch):
     """Skipping the check would let the write bypass roles."""
     peer = _user("/other", "admin")
     monkeypatch.delitem(tree._ROLE_NEEDS, rq.SET)

@@ -19,8 +19,10 @@ USERS = rq.Admin(rq.ACCOUNTS, {"kind": "users"})
 
 
 @pytest.mark.parametrize("address", LOOPBACK)
-def test_untrusted_loopback_is_like_any_other_address(address):
-    """Behind a sidecar, every client could take a backup and create users."""
+def test_a_loopback_client_is_not_an_operator_if_trust_loopback_is_off(address):
+    """Behind a sidecar proxy, every client would otherwise be able to take a backup and create
+    users.
+    """
     single = Single(feature_level=FEATURE_LEVEL, trust_loopback=False)
     asked = [USERS, request("add_user", name="ann"), *(rq.Admin(op, {}) for op in FOR_OPERATORS)]
 
@@ -33,8 +35,10 @@ def test_untrusted_loopback_is_like_any_other_address(address):
 @pytest.mark.parametrize(
     "settings", [{}, {"trust_loopback": False}, {"auth_required": True}, {"super_digest": "a:b"}]
 )
-def test_the_socket_is_an_operator_until_it_logs_in(settings):
-    """No setting locks the host's operator out, and a login shows what that user may do."""
+def test_a_client_on_the_local_socket_is_an_operator_unless_it_logs_in(settings):
+    """No setting locks out the host's operator. After a login, the client has only that user's
+    rights.
+    """
     single = Single(feature_level=FEATURE_LEVEL, **settings)
     operator = Peer(single, LOCAL_SOCKET)
     change(operator, "add_user", name="ann", password=ANN.decode().partition(":")[2])
@@ -43,8 +47,8 @@ def test_the_socket_is_an_operator_until_it_logs_in(settings):
     assert logged_in(single, ANN, LOCAL_SOCKET).call(USERS).code == DENIED
 
 
-def test_the_socket_has_no_login_deadline():
-    """A backup can take longer than an anonymous client may stay."""
+def test_a_client_on_the_local_socket_has_no_login_deadline():
+    """A backup can take longer than an anonymous client may stay connected."""
     single = Single(**REQUIRED)
     operator, anonymous = Peer(single, LOCAL_SOCKET), Peer(single)
     for _ in range(60):
@@ -53,8 +57,8 @@ def test_the_socket_has_no_login_deadline():
     assert not anonymous.conn.is_served
 
 
-def test_a_refusal_says_when_no_user_exists():
-    """A new cluster with auth.required told its operator to log in, which nobody could."""
+def test_the_login_required_error_explains_when_no_user_exists_yet():
+    """In a new cluster with auth.required, advice to log in would be impossible to follow."""
     single = Single(**REQUIRED)
 
     def refusals():

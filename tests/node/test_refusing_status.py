@@ -10,7 +10,7 @@ from tests.support.node.trio import Trio
 pytestmark = pytest.mark.slow
 
 
-def test_a_lasting_refusal_is_reported_by_the_server_and_its_leader():
+def test_a_server_that_keeps_refusing_clients_is_reported_by_itself_and_the_leader():
     trio = Trio()
     leader, follower = trio.leader, trio.follower
     leader.drops = (SessionHeartbeatsConfirmed,)
@@ -23,7 +23,7 @@ def test_a_lasting_refusal_is_reported_by_the_server_and_its_leader():
     assert not any(it.node.statistics().refusing for it in trio.servers)
 
 
-def test_an_election_is_not_reported_even_if_it_takes_long():
+def test_servers_are_not_reported_as_refusing_clients_during_a_long_election():
     trio = Trio()
     for drops in ((object,), ()):
         for server in trio.servers:

@@ -32,8 +32,8 @@ def with_a_wrong_clock(wrong, error_ms, lost_ms=0):
     })  # fmt: skip
 
 
-def test_entries_without_a_time_do_not_mislead_the_search():
-    """Membership changes have none. A time before the first entry used to select revision 1."""
+def test_the_search_skips_entries_without_a_timestamp():
+    """Membership changes have no timestamp."""
     times = {1: 0, 3: 100, 4: 200, 5: 0, 6: 0, 7: 300, 8: 0}
     journal = journal_of({revision: (at, at) for revision, at in times.items()})
 
@@ -44,8 +44,7 @@ def test_entries_without_a_time_do_not_mislead_the_search():
 
 @pytest.mark.parametrize("error_ms", [60 * DAY, -60 * DAY, 10 * MINUTE, -10 * MINUTE])
 @pytest.mark.parametrize("wrong", [range(50, 52), range(20, 80)])
-def test_a_clock_that_was_wrong_for_a_while_changes_no_answer(wrong, error_ms):
-    """The search used to end at the first or last write under the wrong clock."""
+def test_a_temporarily_wrong_clock_does_not_affect_the_result(wrong, error_ms):
     journal = with_a_wrong_clock(wrong, error_ms)
 
     found = [revision_at(journal, START + n * MINUTE + 1, 100) for n in range(1, 89)]
@@ -56,7 +55,9 @@ def test_a_clock_that_was_wrong_for_a_while_changes_no_answer(wrong, error_ms):
 @pytest.mark.parametrize("error_ms", [60 * DAY, -60 * DAY])
 @pytest.mark.parametrize("wrong", [range(50, 52), range(2, 5)])
 def test_an_uncertain_time_is_refused(wrong, error_ms):
-    """After an election, the log time no longer says exactly when the wrong stretch was."""
+    """After an election, the log time no longer determines exactly when the writes under a wrong
+    clock happened.
+    """
     journal, refused = with_a_wrong_clock(wrong, error_ms, lost_ms=50_000), []
     for n in range(1, 89):
         try:
@@ -68,7 +69,7 @@ def test_an_uncertain_time_is_refused(wrong, error_ms):
     assert set(refused) <= set(range(wrong.start - 1, wrong.stop + 1))
 
 
-def test_an_election_after_a_pause_is_not_a_wrong_clock():
+def test_log_time_lost_in_an_election_is_not_mistaken_for_a_wrong_clock():
     """The log time stands still while there is no leader."""
     journal = with_a_wrong_clock((), 0, lost_ms=50_000)
 
@@ -79,7 +80,7 @@ def test_an_election_after_a_pause_is_not_a_wrong_clock():
 @pytest.mark.parametrize("wrong", [range(1, 5), range(2, 5), range(50, 52), range(95, 101)])
 @pytest.mark.parametrize("lost_ms", [0, 50_000])
 def test_the_reported_start_of_the_history_is_the_first_accepted_time(wrong, error_ms, lost_ms):
-    """Only a wrong clock is a reason to report no time."""
+    """The start time may be missing only if a clock was wrong."""
     journal = with_a_wrong_clock(wrong, error_ms, lost_ms)
 
     wall_ms = history_reach(journal, 100)["wall_ms"]

@@ -22,7 +22,7 @@ class Loop:
         self.ran = []
 
     def job(self, name, steps=1_000, step_ms=SLICE_MS, pause=None):
-        """It yields ``pause`` between its steps."""
+        """Return a job that yields ``pause`` between its steps."""
         for number in range(steps):
             if number:
                 yield pause
@@ -46,12 +46,12 @@ class Loop:
 
 @pytest.fixture
 def loop():
-    """It has no jobs yet."""
+    """A scheduler without jobs."""
     return Loop()
 
 
 def test_each_priority_gets_a_slice_in_every_iteration(loop):
-    """Heartbeats come first, whatever the order of arrival."""
+    """CONTROL jobs, such as heartbeats, run first regardless of the order of arrival."""
     loop.add("a", Priority.APPLY)
     loop.add("b", Priority.BACKGROUND)
     loop.add("f", Priority.FOREGROUND, steps=1)
@@ -71,7 +71,7 @@ def test_jobs_of_one_priority_take_turns(loop):
 
 
 def test_quick_steps_share_a_slice(loop):
-    """Its length is measured, and does not depend on the number of steps or jobs."""
+    """A slice is limited by time, not by the number of steps or jobs."""
     for name in "ab":
         loop.add(name, steps=100, step_ms=0)
     loop.add("c", Priority.APPLY, step_ms=1)
@@ -82,7 +82,7 @@ def test_quick_steps_share_a_slice(loop):
     assert 1 < ran.count("c") <= SLICE_MS
 
 
-def test_a_foreground_job_gets_one_step_and_then_waits_with_the_long_ones(loop):
+def test_a_foreground_job_moves_to_the_background_after_one_step(loop):
     """A short request therefore waits neither for long jobs nor for a pipeline ahead of it."""
     loop.add("x")
     loop.add("y")
@@ -116,7 +116,7 @@ def test_a_sleeping_job_leaves_the_loop_idle(loop):
     assert loop.iterations(1) == ["ax"]
 
 
-def test_requests_are_served_on_arrival_for_one_slice_per_iteration(loop):
+def test_has_time_is_true_for_one_slice_per_iteration(loop):
     """Time that passes between two iterations does not count."""
     for _ in range(2):
         assert loop.scheduler.has_time()
@@ -128,7 +128,6 @@ def test_requests_are_served_on_arrival_for_one_slice_per_iteration(loop):
 
 
 def test_run_takes_steps_while_there_is_time_and_queues_the_rest(loop):
-    """A job that finds no time takes no step yet."""
     loop.scheduler.run(loop.job("a", steps=3, step_ms=0), dict)
     loop.scheduler.run(loop.job("b", steps=2), dict)
     loop.scheduler.run(one_step(lambda: loop.ran.append("c")), dict)
@@ -137,8 +136,7 @@ def test_run_takes_steps_while_there_is_time_and_queues_the_rest(loop):
     assert loop.iterations(2) == ["b", "c"]
 
 
-def test_start_gives_a_slice_although_requests_have_used_theirs(loop):
-    """It gives the requests no more time."""
+def test_start_runs_a_job_for_a_slice_even_if_the_request_slice_is_used_up(loop):
     loop.scheduler.run(loop.job("r", steps=1), dict)
 
     loop.scheduler.start(loop.job("a", steps=3, step_ms=0), dict, Priority.APPLY)
@@ -149,8 +147,8 @@ def test_start_gives_a_slice_although_requests_have_used_theirs(loop):
     assert loop.iterations(2) == ["b", ""]
 
 
-def test_only_control_jobs_overlap_a_job_that_runs_alone(loop):
-    """No request is served on arrival either. Everything continues when it has ended."""
+def test_run_alone_suspends_all_jobs_except_control_jobs(loop):
+    """Requests are not served on arrival either. Everything resumes when the job ends."""
     loop.add("b")
     loop.add("f", Priority.FOREGROUND, steps=1)
     loop.scheduler.run_alone(loop.job("X", steps=3), dict)
@@ -165,7 +163,7 @@ def test_only_control_jobs_overlap_a_job_that_runs_alone(loop):
     assert loop.scheduler.has_time()
 
 
-def test_the_job_that_starts_one_to_run_alone_stops_at_once(loop):
+def test_a_job_that_calls_run_alone_is_suspended_at_its_next_yield(loop):
     """Apply must not begin the next batch, although its slice has time left."""
 
     def apply():
@@ -189,8 +187,7 @@ def test_a_job_that_raises_does_not_stop_the_others(loop):
     assert loop.iterations(2) == ["a", "a"]
 
 
-def test_a_job_queue_runs_its_jobs_in_order_with_the_share_of_one(loop):
-    """It starts again after it has run empty."""
+def test_a_job_queue_runs_its_jobs_in_order_and_is_scheduled_as_one_job(loop):
     queue = JobQueue(loop.scheduler)
     for name in "abc":
         queue.add(loop.job(name, steps=2), dict)
@@ -228,8 +225,7 @@ def test_slow_slices_are_counted_and_logged_at_a_limited_rate(loop, caplog):
     assert loop.scheduler.slow_slices == 3
 
 
-def test_no_number_of_requests_starves_apply():
-    """A write needs no more iterations beside hundreds of long reads than it does alone."""
+def test_hundreds_of_long_reads_do_not_starve_apply():
     single = Single()
     writer, readers = single.client(), [zk.zoo(single) for _ in range(200)]
     fill(writer, 600)

@@ -25,7 +25,7 @@ PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 
 
 def request(text, path="/", **more):
-    """For one page."""
+    """Return a search request for one page."""
     return rq.Admin(rq.SEARCH, {"path": path, "text": text, **more})
 
 
@@ -94,7 +94,7 @@ def test_small_pages_give_the_same_matches(monkeypatch, limit):
 
 
 @pytest.mark.parametrize("scope", ["both", "paths", "values"])
-def test_no_page_depends_on_what_is_protected(monkeypatch, scope):
+def test_pages_do_not_depend_on_the_contents_of_a_protected_znode(monkeypatch, scope):
     """Matches, counts and cursors stay the same when a protected znode gets a value and a child."""
     monkeypatch.setattr(search, "PAGE_WORK", 15)
     single = Single()
@@ -110,8 +110,8 @@ def test_no_page_depends_on_what_is_protected(monkeypatch, scope):
     assert outsider.call(request("key", "/t/key")).code == NoAuthError.code
 
 
-def test_a_znode_that_is_protected_during_a_pause_stays_secret():
-    """The walk has listed it by then."""
+def test_a_znode_that_becomes_protected_between_steps_is_not_found():
+    """The search has already listed the znode by then."""
     single = Single()
     ann = logged_in(single, b"ann:pw")
     write(ann, create("/d"), create("/d/a", MEGABYTE), create("/d/b"))
@@ -122,8 +122,10 @@ def test_a_znode_that_is_protected_during_a_pause_stays_secret():
     assert (page["found"], page["is_partial"]) == ([], True)
 
 
-def test_a_znode_that_is_protected_while_its_path_is_decoded_stays_secret():
-    """It was open when the walk listed it, so its new value was read without a check."""
+def test_a_znode_that_becomes_protected_while_its_path_is_decoded_is_not_found():
+    """The znode was readable when the search listed it, so its ACL must be checked again before its
+    value is read.
+    """
     single = Single()
     ann, paths = logged_in(single, b"ann:pw"), [f"/d/%41{n:02}" for n in range(40)]
     write(ann, create("/d"), *map(create, paths))
@@ -134,8 +136,8 @@ def test_a_znode_that_is_protected_while_its_path_is_decoded_stays_secret():
     assert (page["found"], page["is_partial"]) == ([], True)
 
 
-def test_a_znode_that_is_deleted_during_a_pause_is_not_found():
-    """The walk has listed it by then."""
+def test_a_znode_that_is_deleted_between_steps_is_not_found():
+    """The search has already listed the znode by then."""
     single = Single()
     peer = single.client()
     write(peer, create("/d"), create("/d/a", MEGABYTE), create("/d/gone"))
@@ -145,8 +147,8 @@ def test_a_znode_that_is_deleted_during_a_pause_is_not_found():
     assert to_end(steps)["found"] == []
 
 
-def test_a_user_searches_its_grants_from_above():
-    """A refusal does not show what exists."""
+def test_a_search_from_an_ancestor_covers_only_the_users_granted_subtrees():
+    """Outside the grants, the error does not reveal whether a path exists."""
     single = Single(**REQUIRED, super_digest=digest_of("root:toor"))
     admin = logged_in(single, b"root:toor")
     change(admin, "add_role", role="own", grants=[["/t/a", "read"], ["/t/c", "read"]])
@@ -189,14 +191,15 @@ def test_a_large_value_is_searched_in_short_steps(monkeypatch):
     [{"text": ""}, {"text": "x" * 257}, {"text": b"x"}, {"in": "names"}, {"in": []}, {"limit": 0},
      {"after": "/ab"}, {"chroot": "/b"}, {"chroot": 1}],
 )  # fmt: skip
-def test_bad_arguments(arguments):
-    """They are refused before the path is looked up."""
+def test_bad_arguments_are_rejected_before_the_path_is_looked_up(arguments):
     reply = Single().client().call(request(**{"text": "x", "path": "/a", **arguments}))
     assert reply.code == BadArgumentsError.code
 
 
-def test_a_percent_encoded_path_matches_in_both_forms():
-    """The escapes lie at every alignment, in paths that are decoded in several pieces."""
+def test_a_percent_encoded_path_matches_encoded_and_decoded_text():
+    """The paths are decoded in several pieces, and their escapes occur at every offset from a
+    boundary.
+    """
     peer = Single().client()
     parent = "/" + "p" * 300
     url = quote("dubbo://10.0.0.7:20880/订单?side=provider", safe="")
@@ -208,8 +211,7 @@ def test_a_percent_encoded_path_matches_in_both_forms():
 
 
 @given(st.lists(st.binary().map(lambda it: it * 9), min_size=1, max_size=3), st.integers(1, 99))
-def test_unpacking_is_complete_only_with_the_whole_content(members, chunk_bytes):
-    """Chunks and members can end anywhere."""
+def test_gzip_unpacking_is_incomplete_for_truncated_data_or_trailing_junk(members, chunk_bytes):
     value = b"".join(map(gzip.compress, members))
     for stored in (value, value[:-1], value + b"junk"):
         content = Unpacking(stored, chunk_bytes)
@@ -219,7 +221,7 @@ def test_unpacking_is_complete_only_with_the_whole_content(members, chunk_bytes)
 
 @pytest.mark.slow
 def test_gzip_values_are_searched_unpacked_and_in_steps():
-    """Those that could not be searched to their end are counted."""
+    """Values that cannot be searched to their end are counted in ``cut_short``."""
     single = Single()
     peer, packed = single.client(), gzip.compress(b"." * 99_000 + b"host=db7")
     huge = gzip.compress(bytes(20 * 2**20) + b"db7")

@@ -1,4 +1,4 @@
-"""Whatever anybody sends, with or without a session: an answer, and the node goes on."""
+"""Malformed, unauthorized or idle clients, with or without a session, do not harm the server."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.native_strategies import (
 from tests.support.node.single import Peer, Single, get
 
 HERE = "127.0.0.1:4000"
-"""From the node's own machine: there nobody needs to be the super user."""
+"""A loopback address, whose clients are operators if no superuser is configured."""
 RECONFIGURE = {
     "action": "reconfigure",
     "joining": [[float("inf"), True]],
@@ -35,7 +35,7 @@ RECONFIGURE = {
 
 
 def send(peer: Peer, xid: int, body: list[Any]) -> None:
-    """One frame as it comes from the socket; the connection may end of it."""
+    """Feed one frame to the server as if from the socket. A protocol error ends the connection."""
     frame = packed_deep([xid, *body])
     codec: Any = peer.conn.codec
     try:
@@ -49,8 +49,9 @@ def send(peer: Peer, xid: int, body: list[Any]) -> None:
 @pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(near_requests, min_size=1, max_size=8), st.booleans())
-def test_any_frames(bodies: list[list[Any]], has_session: bool) -> None:
-    """Numbers without end, lists without bottom, wrong types: the next client is served."""
+def test_arbitrary_malformed_requests_do_not_crash_the_server(
+    bodies: list[list[Any]], has_session: bool
+) -> None:
     single = Single()
     peer = single.client() if has_session else Peer(single)
     with usual_stack():
@@ -65,8 +66,10 @@ def test_any_frames(bodies: list[list[Any]], has_session: bool) -> None:
 @pytest.mark.slow
 @given(st.sampled_from(ADMIN_OPERATIONS), admin_arguments)
 @example(rq.MEMBER_CHANGE, RECONFIGURE)
-def test_any_arguments_for_the_leader(op: int, arguments: dict[str, Any]) -> None:
-    """As another node passes them on, which has not looked at them."""
+def test_arbitrary_admin_arguments_do_not_crash_the_leader(
+    op: int, arguments: dict[str, Any]
+) -> None:
+    """Other servers forward admin calls without validating their arguments."""
     single = Single()
     peer = Peer(single, HERE)
 
@@ -87,8 +90,7 @@ def test_any_arguments_for_the_leader(op: int, arguments: dict[str, Any]) -> Non
         [rq.MEMBER_CHANGE, RECONFIGURE],
     ],
 )
-def test_values_that_python_cannot_take(body: list[Any]) -> None:
-    """Too deep to print, too large to count: refused, by whichever node was asked."""
+def test_deeply_nested_or_infinite_values_are_rejected_as_bad_arguments(body: list[Any]) -> None:
     peer = Peer(Single())
 
     send(peer, 1, body)
@@ -105,8 +107,9 @@ OPERATORS_REQUESTS = [
 
 
 @pytest.mark.parametrize("request_", OPERATORS_REQUESTS)
-def test_what_no_acl_governs_is_the_super_user_s(request_: rq.Admin) -> None:
-    """Wherever from, if there is one; else whoever sits at the machine may do it."""
+def test_operator_requests_need_the_superuser_or_loopback_if_none_is_configured(
+    request_: rq.Admin,
+) -> None:
     owned, free = Single(super_digest=digest_of("root:secret")), Single()
     root = Peer(owned)
     assert root.call(rq.Auth("digest", b"root:secret")).code == 0
@@ -117,8 +120,10 @@ def test_what_no_acl_governs_is_the_super_user_s(request_: rq.Admin) -> None:
         assert operator.call(request_).code != NoAuthError.code
 
 
-def test_who_has_no_session_and_asks_nothing_is_sent_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Not who asks now and then, watches, or waits for an answer, nor who has a session."""
+def test_an_idle_connection_without_a_session_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A connection stays open if it sends requests, has a watch, awaits a reply or has a
+    session.
+    """
     single = Single()
     idle, asking, watching, waiting = (Peer(single, HERE) for _ in range(4))
     session = single.client()
@@ -137,11 +142,11 @@ def test_who_has_no_session_and_asks_nothing_is_sent_away(monkeypatch: pytest.Mo
 
 MANY_NAMES = [b"%d%s:p" % (number, b"u" * 500) for number in range(16)]
 AUTH_16 = tuple(Acl(perms, "auth", "") for perms in range(1, 17))
-"""In a few bytes all that MANY_NAMES prove, sixteen times."""
+"""A short ACL that expands to all the identities of MANY_NAMES, sixteen times."""
 
 
-def test_a_small_request_that_stands_for_megabytes() -> None:
-    """It is refused before it takes a number, and costs next to nothing."""
+def test_a_small_request_whose_auth_acls_expand_to_megabytes_is_rejected() -> None:
+    """The rejected request does not consume a sequence number."""
     client = Single().client()
     for credential in MANY_NAMES:
         assert client.call(rq.Auth("digest", credential)).code == 0

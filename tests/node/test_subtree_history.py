@@ -1,4 +1,4 @@
-"""The work done for one page."""
+"""Each page of a subtree's history takes a bounded amount of work."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def read_pages(log, monkeypatch, **cursor):
 
 @pytest.mark.parametrize("skip", [0, 850])
 def test_a_large_transaction_is_decoded_once_over_many_pages(log, monkeypatch, skip):
-    """Also by a server that did not send the earlier pages."""
+    """With ``skip``, the server continues a listing whose earlier pages it did not send."""
     since = log.multi(*(Create(path, b"", OPEN, 0, 0) for path in PATHS)).index - 1
     paths, work = read_pages(log, monkeypatch, since=since, skip=skip)
     assert paths == PATHS[skip:]
@@ -65,7 +65,7 @@ def test_a_large_transaction_is_decoded_once_over_many_pages(log, monkeypatch, s
 
 
 def test_acls_of_znodes_deleted_in_alternating_groups_are_decoded_once(log, monkeypatch):
-    """Each lookup needs another large entry than the one before."""
+    """Consecutive lookups need different large entries."""
     since = log.reader.revision
     log.multi(*(Create(path, b"", OPEN, 0, 0) for path in PATHS))
     for group in (PATHS[::2], PATHS[1::2]):
@@ -77,7 +77,7 @@ def test_acls_of_znodes_deleted_in_alternating_groups_are_decoded_once(log, monk
 
 
 def test_the_last_acl_in_a_large_entry_protects_the_history(log, monkeypatch):
-    """The entry deletes the path twice, and the second ACL counts."""
+    """The entry deletes the path twice, and the ACL at the second delete applies."""
     since = log.create("/secret").index - 1
     closed = (Acl(ALL & ~READ, "world", "anyone"),)
     creates = [Create(path, b"", OPEN, 0, 0) for path in PATHS]
@@ -102,7 +102,9 @@ def below_containers(entries):
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("entries", [300, 3_000])
 def test_the_acls_of_container_ancestors_are_loaded_in_steps(monkeypatch, entries):
-    """They are more than the server caches, and encoding them would be one long step too."""
+    """There are more ACLs than the server caches. The reply omits their entries, because encoding
+    them would also be one long step.
+    """
     peer, since = below_containers(entries)
     loaded = count_entries(monkeypatch, acls, "_add_to_index")
     (xid,) = peer.send(Admin(HISTORY, {"path": NEW, "since": since}))
@@ -113,8 +115,8 @@ def test_the_acls_of_container_ancestors_are_loaded_in_steps(monkeypatch, entrie
 
 
 @pytest.mark.uncompiled
-def test_an_ancestor_that_is_protected_during_its_load_is_not_listed(monkeypatch):
-    """Nor are those above it."""
+def test_an_ancestor_that_becomes_protected_while_its_acl_is_loaded_is_not_listed(monkeypatch):
+    """The ancestors above it are omitted too."""
     peer, since = below_containers(3_000)
     loaded = count_entries(monkeypatch, acls, "_add_to_index")
     steps = peer.single.node.views.of(()).changed_since(NEW, {"since": since})

@@ -1,4 +1,4 @@
-"""Ticks keep their pace, lateness is bounded, and a stall is told before anything else."""
+"""Ticker: regular ticks, limited catch-up after delays, and detection of stalls."""
 
 from __future__ import annotations
 
@@ -75,16 +75,14 @@ def started() -> World:
     return world
 
 
-def test_ticks_come_at_their_pace() -> None:
-    """One per TICK_MS, without drift."""
+def test_one_tick_fires_per_interval_without_drift() -> None:
     world = started()
     world.advance(1_000 + 50 * TICK_MS)
 
     assert world.heard == ["tick"] * 50
 
 
-def test_a_late_loop_makes_up_for_its_ticks() -> None:
-    """Time that passed in a slow callback still counts."""
+def test_ticks_missed_in_a_short_delay_are_delivered_late() -> None:
     world = started()
     world.jump(3 * TICK_MS)
     world.advance(world.now_ms)
@@ -92,8 +90,8 @@ def test_a_late_loop_makes_up_for_its_ticks() -> None:
     assert world.heard == ["tick"] * 3
 
 
-def test_lateness_beyond_the_burst_is_let_go() -> None:
-    """A busy node must not run through its own election timeout in one go."""
+def test_missed_ticks_beyond_the_burst_limit_are_dropped() -> None:
+    """Otherwise a busy server could use up its whole election timeout at once."""
     world = started()
     world.jump(STALL_MS - 1)
     world.advance(world.now_ms)
@@ -101,8 +99,7 @@ def test_lateness_beyond_the_burst_is_let_go() -> None:
     assert world.heard == ["tick"] * BURST_TICKS_MAX
 
 
-def test_a_stall_is_told_before_the_tick_and_the_missed_ticks_are_dropped() -> None:
-    """The node hears of the gap first, and of one tick a full period later."""
+def test_a_stall_is_reported_before_the_next_tick_and_missed_ticks_are_dropped() -> None:
     world = started()
     world.jump(STALL_MS + 1)
     world.advance(world.now_ms)
@@ -112,8 +109,7 @@ def test_a_stall_is_told_before_the_tick_and_the_missed_ticks_are_dropped() -> N
     assert world.heard == [f"stall {STALL_MS + 1}", "tick"]
 
 
-def test_input_that_comes_first_finds_the_stall() -> None:
-    """A check ahead of received bytes tells it, and the tick does not tell it again."""
+def test_a_stall_detected_by_check_is_not_reported_again_by_the_timer() -> None:
     world = started()
     world.jump(5_000)
     world.ticker.check()
@@ -123,8 +119,7 @@ def test_input_that_comes_first_finds_the_stall() -> None:
     assert world.ticker.longest_stall_ms == 5_000
 
 
-def test_checks_between_ticks_find_nothing() -> None:
-    """Input does not disturb the pace."""
+def test_checks_between_ticks_cause_no_stall_report_or_extra_tick() -> None:
     world = started()
     for _ in range(10):
         world.advance(world.now_ms + 7)
@@ -145,7 +140,7 @@ def asleep(stall_ms: int = 10 * STALL_MS) -> World:
 
 
 def test_a_sleeping_ticker_loses_no_ticks() -> None:
-    """The limit for late ticks does not apply to them."""
+    """The burst limit for late ticks does not apply to a planned sleep."""
     world = asleep()
     world.advance(world.now_ms + 30 * TICK_MS)
 
@@ -153,7 +148,7 @@ def test_a_sleeping_ticker_loses_no_ticks() -> None:
 
 
 def test_ticks_slept_through_are_counted_before_input() -> None:
-    """Afterwards they would count as silence since a heartbeat that has only just arrived."""
+    """If they were counted after the input, a heartbeat that has just arrived would appear old."""
     world = asleep()
     world.advance(world.now_ms + 3 * TICK_MS + 1)
     world.ticker.check()
@@ -161,8 +156,7 @@ def test_ticks_slept_through_are_counted_before_input() -> None:
     assert (world.heard, world.woken_ms) == (["tick"] * 3, [])
 
 
-def test_a_roused_ticker_keeps_its_phase_and_sleeps_again() -> None:
-    """It wakes for two ticks."""
+def test_rouse_wakes_the_ticker_for_two_ticks_without_shifting_its_phase() -> None:
     world = asleep()
     began_ms = world.now_ms
     world.advance(began_ms + 3 * TICK_MS + 1)
@@ -173,8 +167,8 @@ def test_a_roused_ticker_keeps_its_phase_and_sleeps_again() -> None:
     assert world.heard == ["tick"] * 15
 
 
-def test_a_sleep_is_no_stall_and_hides_none() -> None:
-    """The sleep that is asked for is longer than a stall here."""
+def test_a_planned_sleep_is_not_reported_as_a_stall_but_a_real_stall_is() -> None:
+    """The requested sleep is longer than the stall threshold here."""
     world = asleep(stall_ms=8 * TICK_MS)
     world.advance(world.now_ms + 1_000)
     assert world.ticker.stalls == 0
@@ -184,8 +178,7 @@ def test_a_sleep_is_no_stall_and_hides_none() -> None:
     assert world.ticker.stalls == 1
 
 
-def test_a_stopped_ticker_is_silent() -> None:
-    """Neither ticks nor stalls come after stop, even from within a tick."""
+def test_a_stopped_ticker_reports_no_ticks_or_stalls() -> None:
     world = started()
     world.ticker.stop()
     world.jump(5_000)

@@ -53,7 +53,6 @@ class OldTrio(Trio):
 
 
 def test_without_a_hold_the_level_rises():
-    """This is the default."""
     trio = OldTrio()
     trio.upgrade()
 
@@ -82,7 +81,7 @@ def test_one_follower_holds_the_level_until_it_is_finalized(level, asked):
         assert trio.levels == {FEATURE_LEVEL}
 
 
-def test_a_member_that_is_down_still_holds_and_prevents_finalizing():
+def test_an_unreachable_member_keeps_its_hold_and_prevents_finalizing():
     """It may have been downgraded since its last hello."""
     trio = OldTrio()
     trio.upgrade(holder=trio.follower)
@@ -93,8 +92,7 @@ def test_a_member_that_is_down_still_holds_and_prevents_finalizing():
     assert trio.levels == {FEATURE_LEVEL - 1}
 
 
-def test_an_old_member_prevents_finalizing():
-    """The status names it."""
+def test_an_outdated_member_prevents_finalizing_and_is_listed_in_the_status():
     trio = OldTrio()
     trio.upgrade(but=trio.follower)
 
@@ -104,7 +102,6 @@ def test_an_old_member_prevents_finalizing():
 
 
 def test_only_an_operator_may_finalize():
-    """A remote client without a login is not one."""
     trio = OldTrio()
     trio.upgrade(holder=trio.follower)
 
@@ -112,12 +109,12 @@ def test_only_an_operator_may_finalize():
     assert trio.levels == {FEATURE_LEVEL - 1}
 
 
-def test_a_new_cluster_is_not_held():
-    """It has no earlier release to return to."""
+def test_the_hold_does_not_apply_to_a_new_cluster():
+    """A new cluster has no earlier release to downgrade to."""
     assert Trio(hold=True).leader.store.machine.feature_level == FEATURE_LEVEL
 
 
 @pytest.mark.parametrize("level", range(2, FEATURE_LEVEL + 1))
-def test_every_level_says_what_it_enables(level):
-    """A new level needs its text for the status."""
+def test_every_feature_level_has_a_description(level):
+    """The status shows this description for a pending upgrade."""
     assert added_between(level - 1, level)

@@ -30,8 +30,8 @@ async def measure(peer, path="/", depth=9, between_pages=lambda *_: None):
     return await read_usage(ask, path, depth, between_pages)
 
 
-async def test_bytes_are_what_the_quota_counts_and_history_keeps_replaced_values():
-    """A large value counts once, also if a change of the ACL refers to it."""
+async def test_bytes_match_the_storage_quota_and_replaced_values_count_as_history():
+    """A large value counts once, even if an ACL change refers to it."""
     single = Single()
     peer, machine = single.client(), single.store.machine
     before = machine.data_bytes
@@ -67,8 +67,7 @@ async def test_small_pages_and_depths_give_the_same_figures(monkeypatch, limit):
         assert found.subtrees == {path: whole.subtrees[path] for path in listed}
 
 
-async def test_the_walk_continues_behind_a_deleted_znode(monkeypatch):
-    """The first page ends at the znode that is then deleted."""
+async def test_paging_continues_after_the_znode_at_the_cursor_is_deleted(monkeypatch):
     monkeypatch.setattr(usage, "PAGE_WORK", 3)
     peer = Single().client()
     fill(peer, 6)
@@ -77,7 +76,7 @@ async def test_the_walk_continues_behind_a_deleted_znode(monkeypatch):
 
 
 async def test_progress_counts_znodes_and_then_revisions(monkeypatch):
-    """It also advances through history that is not the subtree's."""
+    """Progress also advances through history outside the subtree."""
     monkeypatch.setattr(usage, "PAGE_WORK", 1)
     peer, shown = Single().client(), []
     for path in ("/a", "/a/b", "/c", "/d"):
@@ -89,7 +88,7 @@ async def test_progress_counts_znodes_and_then_revisions(monkeypatch):
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 async def test_protected_znodes_and_open_ones_below_them_are_left_out(monkeypatch, is_deleted):
-    """So is the history from before a znode was protected, and from before it was opened."""
+    """History is omitted too, if the znode is protected now or was protected at that revision."""
     monkeypatch.setattr(usage, "PAGE_WORK", 1)
     single = Single()
     ann, outsider = logged_in(single, b"ann:pw"), single.client()
@@ -111,8 +110,8 @@ async def test_protected_znodes_and_open_ones_below_them_are_left_out(monkeypatc
     assert (await measure(outsider, "/top/was")).total.history_bytes < 1_000
 
 
-async def test_a_user_sees_its_grants_from_above(monkeypatch):
-    """Their ancestors and siblings do not count, and a refusal does not show what exists."""
+async def test_usage_of_an_ancestor_counts_only_the_users_granted_subtrees(monkeypatch):
+    """Outside the grants, the error does not reveal whether a path exists."""
     monkeypatch.setattr(usage, "PAGE_WORK", 1)
     single = Single(**REQUIRED, super_digest=digest_of("root:toor"))
     admin = logged_in(single, b"root:toor")
@@ -133,8 +132,8 @@ async def test_a_user_sees_its_grants_from_above(monkeypatch):
         assert bob.call(rq.Admin(rq.USAGE, {"path": path})).code == NoAuthError.code
 
 
-async def test_it_works_while_writes_are_refused(monkeypatch):
-    """A new client can find what to delete."""
+async def test_usage_works_while_writes_are_refused_for_lack_of_space(monkeypatch):
+    """A new client must be able to find data to delete."""
     single = Single()
     peer = single.client()
     fill(peer, 3)
@@ -161,8 +160,7 @@ def test_a_page_is_read_in_short_steps(monkeypatch, cursor):
 @pytest.mark.parametrize(
     "arguments", [{"depth": -1}, {"after": "/ab"}, {"after": "/a//b"}, {"after": 1}, {"since": "x"}]
 )
-def test_bad_arguments(arguments):
-    """They are refused, including a position outside the subtree."""
+def test_bad_arguments_or_a_cursor_outside_the_subtree_are_rejected(arguments):
     reply = Single().client().call(rq.Admin(rq.USAGE, {"path": "/a", **arguments}))
     assert reply.code == BadArgumentsError.code
 

@@ -1,4 +1,6 @@
-"""A view reveals nothing that its caller may not read, and its work is paced and ends."""
+"""A View reveals only data that its caller may read. Its queries run in short steps and
+terminate.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ ENTRIES = 1_200
 
 
 def long_acl(name):
-    """It takes several steps to load, and admits only ann."""
+    """Return an ACL that takes several steps to load and allows only ann."""
     return (*(Acl(ALL, "digest", f"{name}-{n}:x") for n in range(ENTRIES)), *PRIVATE)
 
 
@@ -131,7 +133,7 @@ def test_a_query_needs_both_the_acl_and_a_role(name):
 @pytest.mark.slow
 @pytest.mark.parametrize("acl", [PRIVATE, long_acl("second")], ids=["short", "long"])
 @pytest.mark.parametrize("name", QUERIES)
-def test_what_is_protected_between_any_two_steps_stays_secret(name, acl):
+def test_a_znode_that_becomes_protected_between_any_two_steps_is_not_revealed(name, acl):
     for taken in count(1):
         world = World()
         steps = world.steps(name)
@@ -206,7 +208,7 @@ def test_a_large_directory_is_read_in_short_steps(query):
     assert max(steps) < len(paths) / 5
 
 
-def test_only_a_limited_amount_is_read_at_one_revision():
+def test_at_one_revision_suppresses_pauses_only_up_to_a_limit():
     single = Single()
     write(single.client(), create("/big", MEGABYTE))
     view = single.node.views.of(())

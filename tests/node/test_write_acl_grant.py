@@ -1,4 +1,6 @@
-"""A role that may change ACLs without overriding them, and the log of what roles refuse."""
+"""The write-acl grant, which allows changing ACLs without overriding them, and the logging of
+requests that roles deny.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,7 @@ def refusals(caplog):
 
 
 @pytest.mark.parametrize("path", ["/", "/app"])
-def test_the_acl_decides(single, path, caplog):
+def test_acls_still_apply_to_a_user_with_the_write_acl_grant(single, path, caplog):
     user = user_with(single, (path, "write-acl"))
 
     assert user.call(put("/app", b"x")).code == 0
@@ -50,7 +52,7 @@ def test_the_acl_decides(single, path, caplog):
     assert not refusals(caplog)
 
 
-def test_the_grant_makes_no_operator(single):
+def test_write_acl_on_the_root_does_not_give_operator_rights(single):
     user = user_with(single, ("/", "write-acl"))
     asked = [rq.Admin(op, {}) for op in (rq.BACKUP, rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY)]
     asked += [request("add_user", name="x"), set_acl(OPEN, "/zookeeper/config")]
@@ -59,7 +61,7 @@ def test_the_grant_makes_no_operator(single):
 
 
 @pytest.mark.parametrize(("path", "as_operator"), [("/", 0), ("/app", DENIED)])
-def test_an_admin_grant_beside_it_keeps_its_meaning(single, path, as_operator):
+def test_an_admin_grant_keeps_its_rights_when_combined_with_write_acl(single, path, as_operator):
     user = user_with(single, ("/", "write-acl"), (path, "admin"))
 
     assert [user.call(it).code for it in (set_acl(READ_ONLY), put("/app", b"x"))] == [0, 0]
@@ -75,14 +77,17 @@ def test_an_admin_grant_beside_it_keeps_its_meaning(single, path, as_operator):
         ("write-acl", "write", False),
     ],
 )
-def test_only_a_smaller_grant_ends_the_connection(single, before, after, stays):
+def test_changing_a_grant_closes_the_connection_only_if_it_reduces_access(
+    single, before, after, stays
+):
     user = user_with(single, ("/app", before))
     change(single.client(LOCAL), "grant", role="yarn0", access=after, path="/app")
 
     assert user.conn.is_served == stays
 
 
-def test_level_5_has_the_results_of_its_releases():
+def test_at_feature_level_5_write_acl_is_rejected_and_set_acl_needs_admin():
+    """The results must match those of the releases at that level."""
     single = Single(feature_level=5)
     user, operator = user_with(single, ("/app", "write")), single.client(LOCAL)
     changes = (
@@ -105,14 +110,14 @@ def test_level_5_has_the_results_of_its_releases():
         (create("/zookeeper/quota/app/zookeeper_limits"), "write-acl", "/app"),
     ],
 )
-def test_a_refusal_by_roles_is_logged_once(single, caplog, refused, grant, path):
+def test_a_repeated_denial_for_a_missing_grant_is_logged_once(single, caplog, refused, grant, path):
     user = user_with(single, ("/app", "write"), ("/app/sub", "write-acl"))
 
     assert all(user.call(refused).code for _ in range(2))
     assert refusals(caplog) == [("yarn", grant, path)]
 
 
-def test_a_busy_user_neither_floods_the_log_nor_hides_another(single, caplog):
+def test_the_logging_of_denials_is_rate_limited_per_user(single, caplog):
     busy, other = user_with(single), user_with(single, name="hbase")
     for number in range(50):
         busy.call(get(f"/{number}"))

@@ -1,4 +1,4 @@
-"""ZooKeeper's reconfig: what it asks for, who may ask, and when it is answered."""
+"""ZooKeeper's reconfig request: parsing, membership changes, permissions and replies."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ def never_applied(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def single() -> Single:
-    """A node whose settings allow it."""
+    """A server with reconfig enabled."""
     return Single(reconfig=True, super_digest=digest_of("super:x"))
 
 
-# --- what is asked for ----------------------------------------------------------------------------
+# --- parsing --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -68,10 +68,9 @@ def single() -> Single:
         ("", "", "server.1=h:1:2;;4\nversion=1f", ([[1, True]], [], False)),
     ],
 )
-def test_a_request_names_members(
+def test_incremental_and_full_member_lists_are_parsed(
     joining: str, leaving: str, members: str, found: tuple[Any, ...]
 ) -> None:
-    """Those who join and leave, or all of them."""
     arguments = wanted(rq.Reconfig(joining, leaving, members, -1))
 
     assert (arguments["joining"], arguments["leaving"], arguments["keep"]) == found
@@ -91,17 +90,17 @@ def test_a_request_names_members(
         ("server.4=" + "h:" * 100_000, "", ""),
     ],
 )
-def test_what_is_no_reconfiguration_is_refused(joining: str, leaving: str, members: str) -> None:
-    """Before anybody is asked, and in no time, however long it is."""
+def test_a_malformed_reconfig_request_is_rejected(joining: str, leaving: str, members: str) -> None:
+    """The very long line must be rejected quickly too."""
     with pytest.raises(BadArgumentsError):
         wanted(rq.Reconfig(joining, leaving, members, -1))
 
 
-# --- what it means --------------------------------------------------------------------------------
+# --- membership changes ---------------------------------------------------------------------------
 
 
-def test_several_join_and_leave_in_one_change() -> None:
-    """Those that are to vote do so when they have caught up."""
+def test_several_servers_join_and_leave_in_one_change() -> None:
+    """A new participant is JOINING, and gets its vote once it has caught up."""
     raft, manager = make_manager()
     manager.introduced(NodeId(4), hello(44))
     manager.introduced(NodeId(5), hello(55))
@@ -121,8 +120,8 @@ def test_several_join_and_leave_in_one_change() -> None:
     assert manager.candidates == []
 
 
-def test_a_member_that_lost_its_disk_is_replaced_after_a_change_of_others() -> None:
-    """What it said of itself is remembered until it is a member again."""
+def test_a_wiped_member_is_still_replaced_after_an_unrelated_reconfig() -> None:
+    """Its hello is kept until it is a member again."""
     raft, manager = make_manager()
     manager.introduced(NodeId(3), hello(99))
     manager.introduced(NodeId(4), hello(44))
@@ -142,7 +141,7 @@ def test_a_member_that_lost_its_disk_is_replaced_after_a_change_of_others() -> N
     ],
 )
 def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, client: str) -> None:
-    """It cannot vote yet, and takes its place when it introduces itself."""
+    """It cannot vote yet, and its incarnation is filled in when its hello arrives."""
     raft, manager = make_manager()
     arguments = wanted(rq.Reconfig(line, "", "", -1))
     addresses = {node: Addresses(*rest) for node, *rest in arguments["addresses"]}
@@ -157,24 +156,21 @@ def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, cli
     assert (joined.incarnation, joined.role) == (44, role)
 
 
-def test_who_is_not_named_leaves_if_all_are() -> None:
-    """A whole list replaces the members."""
+def test_a_full_member_list_removes_the_members_that_it_omits() -> None:
     raft, manager = make_manager()
 
     assert propose(manager, manager.reconfigure({1: True, 2: True}, [], keep=False)) == [1, 2]
     assert raft.proposed[0].members == MEMBERS[:2]
 
 
-def test_what_is_so_already_is_not_proposed() -> None:
-    """Nor is the leaving of somebody unknown."""
+def test_adding_an_existing_member_or_removing_an_unknown_one_proposes_nothing() -> None:
     raft, manager = make_manager()
 
     assert propose(manager, manager.reconfigure({1: True}, [9], keep=True)) == [1, 2, 3]
     assert raft.proposed == []
 
 
-def test_a_learner_is_promoted() -> None:
-    """Named as a participant."""
+def test_a_learner_listed_as_a_participant_is_marked_for_promotion() -> None:
     raft, manager = make_manager()
     learner = Member(NodeId(4), Incarnation(14), MemberRole.LEARNER)
     raft.membership = replace(raft.membership, members=(*MEMBERS, learner))
@@ -184,7 +180,7 @@ def test_a_learner_is_promoted() -> None:
 
 
 def test_a_participant_and_an_observer_swap_roles_in_one_change():
-    """Even if no former voter remains."""
+    """This works even if no former voter remains."""
     raft, manager = make_manager()
     raft.membership = Membership((MEMBERS[0], replace(MEMBERS[1], role=MemberRole.LEARNER)))
     raft.caught_up = [2]
@@ -205,7 +201,9 @@ def test_a_participant_and_an_observer_swap_roles_in_one_change():
     ],
 )
 def test_the_reply_waits_for_the_requested_role(role, votes, at_first, later):
-    """A role change keeps the ids, so comparing them would return the old configuration."""
+    """A role change keeps the member ids, so comparing only the ids would return the old
+    configuration.
+    """
     applied = Membership((MEMBERS[0], replace(MEMBERS[1], role=role)))
 
     assert is_in_force(applied, {1: None, 2: votes}, needs_promotion=True) is at_first
@@ -216,21 +214,19 @@ def test_the_reply_waits_for_the_requested_role(role, votes, at_first, later):
     ("joining", "leaving", "keep"),
     [({4: True}, [], True), ({}, [1, 2, 3], True), ({1: False}, [], False), ({}, [], False)],
 )
-def test_what_cannot_be_is_refused(
+def test_adding_an_unknown_server_or_leaving_no_voter_is_rejected(
     joining: dict[int, bool], leaving: list[int], keep: bool
 ) -> None:
-    """An unknown node, or nobody left to vote."""
     raft, manager = make_manager()
     with pytest.raises(BadArgumentsError):
         propose(manager, manager.reconfigure(joining, leaving, keep=keep))
     assert raft.proposed == []
 
 
-# --- who may, and when it is answered -------------------------------------------------------------
+# --- permissions and replies ----------------------------------------------------------------------
 
 
-def test_it_is_answered_with_the_configuration_in_force(single: Single) -> None:
-    """Here the one that was in force before; nothing overtakes the answer."""
+def test_reconfig_returns_the_current_configuration_before_later_replies(single: Single) -> None:
     peer = root(single)
     xids = peer.send(reconfig(ONE), exists("/"))
     single.pass_ms(200)
@@ -243,8 +239,10 @@ def test_it_is_answered_with_the_configuration_in_force(single: Single) -> None:
     reader.end()
 
 
-def test_a_change_is_waited_for(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As long as it is not applied here; bounded, and then the outcome is unknown."""
+def test_the_connection_is_closed_if_the_change_is_not_applied_in_time(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The outcome is then unknown, so the client gets no reply."""
     never_applied(single, monkeypatch)
     peer = root(single)
     peer.send(reconfig(leaving="3"), exists("/"))
@@ -256,9 +254,9 @@ def test_a_change_is_waited_for(single: Single, monkeypatch: pytest.MonkeyPatch)
     assert peer.is_closed()
 
 
-def test_a_change_under_way_is_told(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With ZooKeeper's error."""
-
+def test_reconfig_during_another_change_fails_with_reconfig_in_progress(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def busy(*_args: object) -> Membership:
         raise MembershipError("another change is under way")
 
@@ -276,16 +274,17 @@ def test_a_change_under_way_is_told(single: Single, monkeypatch: pytest.MonkeyPa
         (reconfig(), -8),
     ],
 )
-def test_refusals(single: Single, request_: Request, err: int) -> None:
-    """The connection goes on."""
+def test_an_invalid_reconfig_gets_an_error_and_the_connection_stays_open(
+    single: Single, request_: Request, err: int
+) -> None:
     peer = root(single)
 
     assert peer.call(request_).err == err
     assert peer.ok(exists("/"))
 
 
-def test_only_who_may_write_the_configuration_may_change_it(single: Single) -> None:
-    """The super user, unless its ACL is opened."""
+def test_reconfig_requires_write_permission_on_the_config_znode(single: Single) -> None:
+    """By default, only the superuser has this permission."""
     peer = zoo(single)
 
     assert peer.call(reconfig(ONE)).err == -102
@@ -294,10 +293,9 @@ def test_only_who_may_write_the_configuration_may_change_it(single: Single) -> N
     assert peer.call(put("/zookeeper/config", b"")).err == -102
 
 
-def test_a_client_that_leaves_is_not_waited_for(
+def test_no_reply_is_sent_to_a_client_that_disconnects_during_reconfig(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is sent to it, nothing is left of it."""
     never_applied(single, monkeypatch)
     peer = root(single)
     peer.send(reconfig(leaving="3"))
@@ -308,7 +306,9 @@ def test_a_client_that_leaves_is_not_waited_for(
 
 
 def test_a_wildcard_address_needs_feature_level_2():
-    """Below it, the server's line cannot be published, and /zookeeper/config was emptied."""
+    """At level 1 the server's line cannot be published, which would leave
+    /zookeeper/config empty.
+    """
     addresses = {4: Addresses("0.0.0.0:2888", "0.0.0.0:2181", 3888)}
     raft, manager = make_manager(feature_level=1)
     with pytest.raises(BadArgumentsError, match="feature level 2"):

@@ -1,4 +1,4 @@
-"""DigestSamples: who is wrong when replicas differ."""
+"""DigestSamples compares the servers' state digests to find a replica that has diverged."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ VOTERS = [OWN, B, C]
 
 
 def test_equal_digests_agree() -> None:
-    """Three equal samples of one index are no news."""
     samples = DigestSamples(OWN)
 
     verdicts = [samples.note(node, 4096, 7, VOTERS) for node in VOTERS]
@@ -21,8 +20,7 @@ def test_equal_digests_agree() -> None:
     assert verdicts == [Verdict.AGREED] * 3
 
 
-def test_the_one_that_differs_from_a_majority_is_wrong() -> None:
-    """Two others that agree against this node make it the minority, whatever came first."""
+def test_a_server_that_differs_from_the_majority_gets_the_minority_verdict() -> None:
     for order in ([OWN, B, C], [B, C, OWN], [B, OWN, C]):
         samples = DigestSamples(OWN)
         said = {OWN: 1, B: 2, C: 2}
@@ -32,8 +30,8 @@ def test_the_one_that_differs_from_a_majority_is_wrong() -> None:
         assert verdicts[-1] is Verdict.MINORITY
 
 
-def test_a_majority_with_this_node_is_not_its_problem() -> None:
-    """The odd one out is somebody else, who finds out by itself."""
+def test_a_server_in_the_majority_ignores_a_differing_peer() -> None:
+    """The differing peer detects the mismatch itself."""
     samples = DigestSamples(OWN)
     samples.note(B, 4096, 1, VOTERS)
     samples.note(OWN, 4096, 1, VOTERS)
@@ -41,16 +39,15 @@ def test_a_majority_with_this_node_is_not_its_problem() -> None:
     assert samples.note(C, 4096, 9, VOTERS) is Verdict.AGREED
 
 
-def test_two_answers_of_three_that_differ_wait_for_the_third() -> None:
-    """Without a majority and without all answers nothing is decided."""
+def test_two_differing_digests_raise_no_alarm_while_the_third_is_missing() -> None:
     samples = DigestSamples(OWN)
     samples.note(OWN, 4096, 1, VOTERS)
 
     assert samples.note(B, 4096, 2, VOTERS) is Verdict.AGREED
 
 
-def test_all_different_is_an_alarm_and_nobody_stops() -> None:
-    """Nobody can tell who is right: SPLIT, not MINORITY."""
+def test_three_different_digests_give_the_split_verdict() -> None:
+    """Without a majority, it is unknown which server is right."""
     samples = DigestSamples(OWN)
     samples.note(OWN, 4096, 1, VOTERS)
     samples.note(B, 4096, 2, VOTERS)
@@ -58,8 +55,7 @@ def test_all_different_is_an_alarm_and_nobody_stops() -> None:
     assert samples.note(C, 4096, 3, VOTERS) is Verdict.SPLIT
 
 
-def test_a_learner_does_not_make_a_majority() -> None:
-    """Only voters count: a learner that agrees with another node convicts nobody."""
+def test_a_learner_does_not_count_towards_the_majority() -> None:
     samples = DigestSamples(OWN)
     learner = NodeId(9)
     samples.note(OWN, 4096, 1, VOTERS)
@@ -68,8 +64,10 @@ def test_a_learner_does_not_make_a_majority() -> None:
     assert samples.note(learner, 4096, 2, VOTERS) is Verdict.AGREED
 
 
-def test_the_alarm_ends_once_all_voters_agree_on_something_newer() -> None:
-    """Whoever was wrong has been mended; what is still said about the past changes nothing."""
+def test_the_alarm_clears_once_all_voters_agree_at_a_later_index() -> None:
+    """The diverged server has been repaired by then, so late samples of an earlier index are
+    ignored.
+    """
     moved = Moved(NoPeers(), tuple(Member(node, Incarnation(node)) for node in (B, C)))
     moved.run()
     node = moved.node

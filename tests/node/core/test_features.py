@@ -1,4 +1,4 @@
-"""FeatureLevels: the level is raised when the last member can follow, and not before."""
+"""FeatureLevels raises the cluster's feature level only when every member supports it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class FakeRaft:
 
 
 class FakeDriver:
-    """Leads; records proposals."""
+    """A leader's driver that records proposals."""
 
     def __init__(self) -> None:
         self.raft = FakeRaft()
@@ -42,7 +42,7 @@ class FakeStore:
 
 
 def levels_of(level: int) -> tuple[FakeDriver, FakeStore, FeatureLevels]:
-    """A keeper on node 1 that knows ``level``."""
+    """Create FeatureLevels for node 1, which supports ``level``."""
     driver, store = FakeDriver(), FakeStore()
     fakes: tuple[Any, Any] = driver, store
     made = FeatureLevels(*fakes, NodeId(1), level, bool, lambda _: None)
@@ -50,12 +50,12 @@ def levels_of(level: int) -> tuple[FakeDriver, FakeStore, FeatureLevels]:
 
 
 def hello(node: int, level: int) -> dict[str, Any]:
-    """What a peer announces."""
+    """Return the hello message of a peer."""
     return {"incarnation": 10 + node, "feature_level": level}
 
 
-def test_nothing_is_raised_while_a_member_is_unknown() -> None:
-    """A member that has not introduced itself may be an old version."""
+def test_the_level_is_not_raised_until_every_member_has_announced_its_level() -> None:
+    """A member that has not sent its hello may run an old version."""
     driver, _, levels = levels_of(2)
     levels.introduced(NodeId(2), hello(2, 2))
     levels.upkeep()
@@ -63,8 +63,7 @@ def test_nothing_is_raised_while_a_member_is_unknown() -> None:
     assert driver.proposed == []
 
 
-def test_the_smallest_announced_level_counts() -> None:
-    """Two nodes at 3 and one at 2 make 2."""
+def test_the_level_is_raised_to_the_lowest_announced_level() -> None:
     driver, _, levels = levels_of(3)
     levels.introduced(NodeId(2), hello(2, 3))
     levels.introduced(NodeId(3), hello(3, 2))
@@ -74,8 +73,8 @@ def test_the_smallest_announced_level_counts() -> None:
     assert driver.proposed == RAISE_TO_2, "proposed once"
 
 
-def test_the_announcement_of_an_old_incarnation_does_not_count() -> None:
-    """A replaced node has to announce itself anew."""
+def test_a_level_announced_by_another_incarnation_is_ignored() -> None:
+    """A replaced server must announce its level again."""
     driver, _, levels = levels_of(2)
     levels.introduced(NodeId(2), hello(2, 2))
     levels.introduced(NodeId(3), {"incarnation": 99, "feature_level": 2})
@@ -84,8 +83,8 @@ def test_the_announcement_of_an_old_incarnation_does_not_count() -> None:
     assert driver.proposed == []
 
 
-def test_a_follower_proposes_nothing_and_a_new_leader_asks_again() -> None:
-    """What was proposed in an earlier leadership may be lost."""
+def test_the_level_is_proposed_again_after_leadership_is_regained() -> None:
+    """A proposal of an earlier term may have been lost."""
     driver, _, levels = levels_of(2)
     for node in (2, 3):
         levels.introduced(NodeId(node), hello(node, 2))
@@ -98,8 +97,8 @@ def test_a_follower_proposes_nothing_and_a_new_leader_asks_again() -> None:
     assert driver.proposed == RAISE_TO_2 * 2
 
 
-def test_the_transport_learns_the_level_at_the_start_and_when_it_rises():
-    """It refuses older peers by that level."""
+def test_the_level_is_passed_to_the_transport_at_startup_and_when_it_rises():
+    """The transport uses the level to reject older peers."""
     peers, levels = NoPeers(), []
     peers.set_feature_level = levels.append
     moved = Moved(peers, (), feature_level=2)

@@ -33,7 +33,7 @@ def waiting_server():
     return single, peer, may_end
 
 
-def test_writes_are_applied_at_once_meanwhile():
+def test_writes_are_applied_while_a_thread_flushes_the_tree():
     """The flush ends soon after its thread, even if no request arrives."""
     single, peer, may_end = waiting_server()
 
@@ -45,8 +45,7 @@ def test_writes_are_applied_at_once_meanwhile():
     assert not single.store.machine.is_flushing
 
 
-def test_apply_resumes_after_it_had_to_wait_for_the_thread():
-    """It stops when the buffer is full before the flush has ended."""
+def test_apply_pauses_on_a_full_buffer_and_resumes_after_the_flush():
     single, peer, may_end = waiting_server()
     single.store.tree.buffer_bytes = 8 * MIB
     xids = peer.send(*[put("/0", bytes(15_000))] * 250)
@@ -62,7 +61,9 @@ def test_apply_resumes_after_it_had_to_wait_for_the_thread():
 
 @pytest.mark.parametrize(("size", "thread"), [(MIB // 4, "MainThread"), (MIB // 2, "tree-writer")])
 def test_large_values_are_flushed_by_a_thread(tmp_path, monkeypatch, size, thread):
-    """A commit of 3 MiB took up to 50 ms on the event loop. It does not wait for writeback."""
+    """A commit of 3 MiB can block the event loop for 50 ms. The flush does not wait for
+    writeback.
+    """
     log = Log(make_lmdb(tmp_path / "env"))
     for number in range(3):
         log.create(f"/{number}", bytes(size))
@@ -81,8 +82,8 @@ def test_large_values_are_flushed_by_a_thread(tmp_path, monkeypatch, size, threa
     log.env.close()
 
 
-def test_a_step_waits_for_the_thread_only_if_it_must():
-    """Each step used to block the event loop for a millisecond."""
+def test_in_thread_blocks_only_when_must_block_is_true():
+    """Otherwise each step would block the event loop while the thread runs."""
     may_end, must_block, ended = Event(), Event(), []
     steps = LmdbEnvironment.in_thread(lambda: ended.append(may_end.wait()), must_block.is_set)
     for _ in range(100_000):

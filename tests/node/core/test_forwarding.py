@@ -1,4 +1,4 @@
-"""Forwarder: nothing taken from a client is forgotten, whatever happens to the leader."""
+"""Forwarder delivers clients' commands to the leader, and resends those that may be lost."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LAST_BATCH = 7
 
 
 class FakeRaft:
-    """The facts that the forwarder asks for."""
+    """The Raft state that the forwarder reads."""
 
     def __init__(self) -> None:
         self.leader = NO_NODE
@@ -45,7 +45,7 @@ class FakeDriver:
         """A flush would be scheduled."""
 
     def propose(self, commands: list[bytes]) -> bool:
-        """Take or refuse, as told."""
+        """Accept the commands if ``accepts`` and ``is_leader`` are set."""
         if self.accepts and self.is_leader:
             self.proposed.extend(commands)
         return self.accepts and self.is_leader
@@ -66,7 +66,7 @@ class FakeScheduler:
         self.later.append(call)
 
     def run(self) -> None:
-        """The time has come for all."""
+        """Run all delayed calls."""
         calls, self.later = self.later, []
         for call in calls:
             call()
@@ -74,7 +74,7 @@ class FakeScheduler:
 
 @pytest.fixture
 def driver() -> FakeDriver:
-    """A driver that leads nothing yet."""
+    """A driver that is not the leader."""
     return FakeDriver()
 
 
@@ -96,10 +96,9 @@ def forwarder(driver, scheduler, unapplied) -> Forwarder:
     return Forwarder(driver, scheduler, lambda: list(unapplied), lambda: LAST_BATCH)
 
 
-def test_the_leaders_own_commands_are_proposed_as_one_batch(
+def test_the_leader_proposes_local_commands_without_forwarding_them(
     forwarder: Forwarder, driver: FakeDriver
 ) -> None:
-    """On the leader nothing is sent."""
     driver.is_leader = True
     for command in (b"1", b"2", b"3"):
         forwarder.forward(command)
@@ -109,10 +108,9 @@ def test_the_leaders_own_commands_are_proposed_as_one_batch(
     assert driver.posted == []
 
 
-def test_a_follower_sends_one_message_to_the_leader(
+def test_a_follower_forwards_a_batch_to_the_leader_in_one_message(
     forwarder: Forwarder, driver: FakeDriver
 ) -> None:
-    """A batch is one Forward."""
     driver.raft.leader = PEER
     forwarder.forward(b"1")
     forwarder.forward(b"2")
@@ -124,7 +122,6 @@ def test_a_follower_sends_one_message_to_the_leader(
 def test_a_large_batch_is_split_and_keeps_its_order(
     forwarder: Forwarder, driver: FakeDriver
 ) -> None:
-    """No message exceeds the bound, and a command is never split."""
     driver.raft.leader = PEER
     commands = [bytes([number]) * (FORWARD_BYTES_MAX // 2) for number in range(5)]
     for command in commands:
@@ -136,10 +133,9 @@ def test_a_large_batch_is_split_and_keeps_its_order(
     assert all(sum(map(len, part)) <= FORWARD_BYTES_MAX for part in parts)
 
 
-def test_commands_without_a_leader_go_out_when_there_is_one(
+def test_unapplied_commands_are_forwarded_once_a_leader_is_elected(
     forwarder: Forwarder, driver: FakeDriver, unapplied: list[bytes]
 ) -> None:
-    """The gateway keeps them; a resend after the election sends everything unapplied."""
     kept = [b"old", b"new"]
     unapplied += kept
     forwarder.forward(b"new")
@@ -153,10 +149,9 @@ def test_commands_without_a_leader_go_out_when_there_is_one(
     assert driver.posted == [(PEER, Forward(kept))]
 
 
-def test_a_refusal_by_the_leader_leads_to_a_later_resend(
+def test_only_a_refusal_by_the_current_leader_schedules_a_resend(
     forwarder: Forwarder, driver: FakeDriver, unapplied: list[bytes], scheduler: FakeScheduler
 ) -> None:
-    """And a refusal by somebody who is not the leader any more does not."""
     driver.raft.leader = PEER
     unapplied += [b"1"]
     forwarder.on_refused(NodeId(3))
@@ -171,10 +166,12 @@ def test_a_refusal_by_the_leader_leads_to_a_later_resend(
     assert driver.posted == [(PEER, Forward([b"1"]))]
 
 
-def test_commands_are_resent_once_the_leader_has_answered_a_later_batch_without_them(
+def test_unapplied_commands_are_resent_only_after_the_leader_answers_a_later_batch(
     forwarder, driver, unapplied
 ):
-    """Until then they may be on a slow link, where a copy would only wait behind them."""
+    """Until then the commands may still be in transit on a slow link, where a copy would only queue
+    behind them.
+    """
     driver.raft.leader = PEER
     unapplied += [b"1"]
     for _ in range(100):
@@ -199,18 +196,19 @@ def test_commands_that_make_progress_are_not_resent(forwarder, unapplied):
     assert forwarder.resends == 0
 
 
-def test_who_cannot_propose_says_so(forwarder: Forwarder, driver: FakeDriver) -> None:
-    """A node that does not lead answers a Forward with its term."""
+def test_a_non_leader_refuses_forwarded_commands_and_reports_its_term(
+    forwarder: Forwarder, driver: FakeDriver
+) -> None:
     driver.raft.term = 9
     forwarder.on_forward(PEER, Forward([b"1"]))
 
     assert driver.posted == [(PEER, ForwardRefused(9))]
 
 
-def test_dropped_commands_are_resent_when_the_link_has_drained_although_others_progress(
+def test_dropped_commands_are_resent_after_the_link_drains_even_if_others_are_applied(
     forwarder, unapplied
 ):
-    """An earlier copy would fill the queue again and cause the next drop."""
+    """An earlier resend would fill the link's queue again and cause another drop."""
     unapplied.append(b"1")
     forwarder.on_dropped()
     forwarder.note_progress()
@@ -229,7 +227,7 @@ def test_dropped_commands_are_resent_when_the_link_has_drained_although_others_p
 def test_commands_are_not_resent_while_they_may_be_in_the_leaders_log(
     forwarder, driver, unapplied, told, held
 ):
-    """Later entries do not put off the resend again."""
+    """Entries that the leader appends later do not postpone the resend further."""
     unapplied.append(b"1")
     driver.raft.last_index = held
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""TTL and container nodes go when the leader looks for them, as often as it is told to."""
+"""The leader's periodic tasks, such as deleting expired TTL znodes and empty containers."""
 
 from __future__ import annotations
 
@@ -30,9 +30,7 @@ def age_when_gone(single: Single, client: Peer, *paths: str) -> int:
 
 
 @pytest.mark.parametrize("interval_ms", [500, 4_000])
-def test_nodes_are_reaped_at_the_next_look(interval_ms: int) -> None:
-    """Not before, however long their time has been over; and one look is an interval after the
-    other."""
+def test_ttl_and_container_znodes_are_deleted_at_the_next_reap_interval(interval_ms: int) -> None:
     single = Single(reap_interval_ms=interval_ms)
     client = single.client()
     client.call(rq.Create("/first", b"", OPEN, TTL, 100))
@@ -48,8 +46,7 @@ def test_nodes_are_reaped_at_the_next_look(interval_ms: int) -> None:
 
 
 @pytest.mark.slow
-def test_one_look_is_enough_for_many_nodes() -> None:
-    """They go batch by batch, without waiting for the next look each time."""
+def test_several_batches_of_expired_znodes_are_deleted_in_one_reap_interval() -> None:
     single = Single(reap_interval_ms=LOOK_MS)
     client = single.client()
     client.call(rq.Create("/first", b"", OPEN, TTL, 100))
@@ -61,8 +58,8 @@ def test_one_look_is_enough_for_many_nodes() -> None:
     assert LOOK_MS <= age_when_gone(single, client, *paths) < 2 * LOOK_MS
 
 
-def test_what_an_earlier_leadership_proposed_is_proposed_again() -> None:
-    """It may be lost, though no look found this node without the lead."""
+def test_the_deletion_of_an_expired_znode_is_proposed_again_in_a_new_term() -> None:
+    """The earlier proposal may be lost, even if this server was the leader at every check."""
     proposed: list[bytes] = []
 
     def propose(batch: list[bytes]) -> bool:
@@ -88,8 +85,8 @@ def test_what_an_earlier_leadership_proposed_is_proposed_again() -> None:
     assert len(proposed) == 2
 
 
-def test_a_guest_is_one_no_more_when_its_cluster_knows_it_for_good() -> None:
-    """From then on it can only have been replaced or removed."""
+def test_the_unlisted_flag_is_cleared_once_the_server_is_a_committed_member() -> None:
+    """From then on, a membership without this server means that it was replaced or removed."""
     single = Single()
     single.store.log.join(b"c" * 16)
     assert single.store.log.is_unlisted

@@ -1,4 +1,4 @@
-"""A follower that is sent a snapshot: when it may replace its state."""
+"""A follower installs a snapshot that the leader sends."""
 
 from __future__ import annotations
 
@@ -35,39 +35,40 @@ RAISE_LEVEL = STAMP.pack(1, 1) + commands.raise_feature_level(1)
 
 
 class Peers:
-    """Keeps what the node sends."""
+    """A fake transport that records the messages that the server sends."""
 
     def __init__(self) -> None:
         self.handler: Any = None
         self.sent: list[Any] = []
 
     def start(self, handler: object) -> None:
-        """Whom messages go to."""
+        """Store the handler of incoming messages."""
         self.handler = handler
 
     def set_members(self, membership: Membership) -> None:
-        """They are all there."""
+        """Do nothing."""
 
     def set_feature_level(self, level: int) -> None:
-        """Nobody to refuse."""
+        """Do nothing."""
 
     def settled(self) -> None:
-        """Nobody to tell."""
+        """Do nothing."""
 
     def send(self, _to: NodeId, messages: Sequence[Any]) -> bool:
-        """Keep them."""
+        """Record the messages."""
         self.sent += messages
         return True
 
     def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing."""
 
 
-def test_a_file_that_is_whole_already_waits_for_the_leaders_last_word(
+def test_an_already_complete_snapshot_is_installed_only_after_the_final_chunk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It is left from an earlier transfer. Until the core has heard that this is all, it takes
-    entries, which an installation would lose although they were acknowledged."""
+    """An earlier transfer can leave a complete file. Raft accepts entries until the final chunk
+    arrives, so an earlier installation would lose acknowledged entries.
+    """
     peers = Peers()
     follower = Moved(peers, (LEADER, OTHER))
     meta = SnapshotMeta(Index(50), TERM, follower.membership, b"s" * 32, LENGTH)
@@ -89,8 +90,10 @@ def test_a_file_that_is_whole_already_waits_for_the_leaders_last_word(
     assert len(installations) == 1
 
 
-def test_a_refused_snapshot_loses_no_committed_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The core hands out each once, and some had not been applied when the installation began."""
+def test_a_failed_installation_loses_no_committed_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Raft delivers each committed entry only once, and some are still unapplied when the
+    installation begins.
+    """
     peers = Peers()
     follower = Moved(peers, (LEADER, OTHER))
     hands, machine, snapshots = follower.hands, follower.store.machine, follower.store.snapshots
@@ -125,8 +128,8 @@ def test_a_refused_snapshot_loses_no_committed_entry(monkeypatch: pytest.MonkeyP
     assert follower.fatal is None
 
 
-def test_the_transport_learns_the_members_of_an_installed_snapshot(monkeypatch):
-    """No Ready reports them, because they do not come from the log."""
+def test_the_membership_of_an_installed_snapshot_is_passed_to_the_transport(monkeypatch):
+    """Raft's Ready does not report this membership, because it does not come from the log."""
     peers, told = Peers(), []
     follower = Moved(peers, (LEADER, OTHER))
     hands, snapshots = follower.hands, follower.store.snapshots
@@ -143,9 +146,10 @@ def test_the_transport_learns_the_members_of_an_installed_snapshot(monkeypatch):
     assert told == [grown]
 
 
-def test_reads_do_not_wait_for_what_a_new_leader_has_not() -> None:
-    """An old one may have confirmed them for an entry that was never committed; the reads asked for
-    afterwards stand behind them."""
+def test_a_leader_change_clears_the_queue_of_reads_that_wait_for_an_index() -> None:
+    """The old leader may have confirmed reads at an index that was never committed, and later reads
+    would queue behind them.
+    """
     peers = Peers()
     follower = Moved(peers, (LEADER, OTHER))
     follower.run()

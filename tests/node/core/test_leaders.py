@@ -1,4 +1,4 @@
-"""The book of leaders: who, since when, and what this node knows of why."""
+"""LeaderHistory records each leader change with its time and reason."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ME, OTHER, THIRD = NodeId(1), NodeId(2), NodeId(3)
 
 
 class Scene:
-    """A book and the links it asks about."""
+    """A LeaderHistory and the set of connected peers."""
 
     def __init__(self) -> None:
         self.linked = {OTHER, THIRD}
@@ -28,13 +28,12 @@ class Scene:
         )
 
     def lead(self, term: int, leader: NodeId) -> str:
-        """Somebody leads; the reason that is noted."""
+        """Report a leader, and return the recorded reason for the change."""
         self.history.changed(Term(term), leader)
         return self.history.kept[-1].reason
 
 
-def test_each_cause_has_its_word() -> None:
-    """As far as this node can know."""
+def test_each_kind_of_leader_change_is_recorded_with_its_reason() -> None:
     scene = Scene()
     assert scene.lead(1, OTHER) == START
     scene.history.changed(Term(2), NO_NODE)
@@ -48,8 +47,7 @@ def test_each_cause_has_its_word() -> None:
     assert scene.history.elections[SILENCE] == 2
 
 
-def test_the_cause_is_that_of_the_loss() -> None:
-    """A link that is back when the next leader is known was lost all the same."""
+def test_the_reason_is_link_lost_even_if_the_link_recovers_before_the_election() -> None:
     scene = Scene()
     scene.lead(1, OTHER)
     scene.linked.discard(OTHER)
@@ -58,8 +56,7 @@ def test_the_cause_is_that_of_the_loss() -> None:
     assert scene.lead(2, THIRD) == LINK_LOST
 
 
-def test_the_same_leader_again_is_no_change() -> None:
-    """Contact that was lost and found."""
+def test_regaining_contact_with_the_same_leader_is_not_recorded() -> None:
     scene = Scene()
     scene.lead(1, OTHER)
     scene.history.changed(Term(1), NO_NODE)
@@ -67,7 +64,7 @@ def test_the_same_leader_again_is_no_change() -> None:
     assert len(scene.history.kept) == 1
 
 
-def test_a_loss_that_was_undone_is_not_the_cause_of_the_next_change() -> None:
+def test_link_lost_is_not_the_reason_if_contact_with_the_leader_was_regained() -> None:
     scene = Scene()
     scene.lead(1, OTHER)
     scene.linked.discard(OTHER)
@@ -77,16 +74,14 @@ def test_a_loss_that_was_undone_is_not_the_cause_of_the_next_change() -> None:
     assert scene.lead(2, THIRD) == SILENCE
 
 
-def test_the_samples_are_bounded() -> None:
-    """The oldest go."""
+def test_the_history_keeps_only_the_newest_changes() -> None:
     scene = Scene()
     for term in range(1, KEPT + 10):
         scene.lead(term, OTHER)
     assert (len(scene.history.kept), scene.history.kept[0].term) == (KEPT, 10)
 
 
-def test_what_was_known_before_is_recalled() -> None:
-    """A leader that goes on leading is no news; another one is."""
+def test_recall_restores_the_history_without_duplicating_the_current_leader() -> None:
     known = Scene()
     known.lead(1, OTHER)
     known.lead(2, THIRD)
@@ -101,8 +96,7 @@ def test_what_was_known_before_is_recalled() -> None:
     assert scene.seen == [3]
 
 
-def test_the_status_tells_it() -> None:
-    """With disk, snapshots and digest."""
+def test_the_status_reports_leader_history_disk_usage_snapshots_and_digest() -> None:
     told = Single().node.statistics().as_dict()
     (leader,) = told["leaders"]
     assert (leader["leader"], leader["reason"]) == (1, START)

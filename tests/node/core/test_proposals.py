@@ -18,7 +18,9 @@ def batches_of(queue):
 
 
 def test_large_commands_are_proposed_in_order_and_few_at_a_time():
-    """Each run is copied for the log and for every peer. No command is too large for a run."""
+    """Each batch is copied for the log and for every peer. A command above the size limit forms a
+    batch alone.
+    """
     queue = Proposals()
     commands = [bytes([n]) * size for n, size in enumerate([1, MIB, 1, MIB, 4 * MIB, MIB, 1])]
     queue.add(commands[:3])
@@ -41,7 +43,7 @@ def test_small_commands_share_one_batch():
 @pytest.mark.parametrize("batch", [[bytes(MIB)], [b"x"] * 1_000], ids=["bytes", "count"])
 @pytest.mark.parametrize("empty", [batches_of, Proposals.clear])
 def test_a_full_queue_refuses_commands_until_it_has_room(batch, empty):
-    """Their gateways send them again."""
+    """Gateways resend refused commands."""
     queue = Proposals()
     assert not all(queue.add(batch) for _ in range(1_000))
 

@@ -1,4 +1,4 @@
-"""Warnings about quotas: on the leader, each subtree now and then."""
+"""The leader logs rate-limited warnings about exceeded quotas."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from coord.node.core.quota_warnings import NAMED_MAX, SILENCE_MS, QuotaWarnings
 
 
 class Setting:
-    """A clock and a leader's role that the test moves."""
+    """A fake clock and leader flag that the test controls."""
 
     def __init__(self) -> None:
         self.now_ms = 5
@@ -31,8 +31,10 @@ def named(caplog: pytest.LogCaptureFixture) -> list[str]:
     return found
 
 
-def test_a_subtree_is_named_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
-    """Every excess is counted; others are named at once."""
+def test_a_warning_is_logged_at_most_once_a_minute_per_subtree(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Suppressed warnings are still counted."""
     setting = Setting()
     setting.warnings.note({"/a": "too much"})
     setting.warnings.note({"/a": "more", "/b": "too much"})
@@ -47,8 +49,8 @@ def test_a_subtree_is_named_once_a_minute(caplog: pytest.LogCaptureFixture) -> N
     assert setting.warnings.count == 5
 
 
-def test_only_the_leader_says_it(caplog: pytest.LogCaptureFixture) -> None:
-    """All members apply the same entries."""
+def test_a_follower_logs_no_quota_warning(caplog: pytest.LogCaptureFixture) -> None:
+    """All members apply the same entries, so they would log the same warnings."""
     setting = Setting()
     setting.leads = False
     setting.warnings.note({"/a": "too much"})
@@ -57,8 +59,10 @@ def test_only_the_leader_says_it(caplog: pytest.LogCaptureFixture) -> None:
     assert setting.warnings.count == 0
 
 
-def test_what_is_remembered_is_bounded(caplog: pytest.LogCaptureFixture) -> None:
-    """Past a thousand subtrees the rest is counted only, until some are forgotten."""
+def test_warnings_are_logged_for_a_limited_number_of_subtrees_per_minute(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The limit bounds the memory used for rate limiting. Further warnings are only counted."""
     setting = Setting()
     setting.warnings.note({f"/{n}": "too much" for n in range(NAMED_MAX + 5)})
     assert len(named(caplog)) == NAMED_MAX

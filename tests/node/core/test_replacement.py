@@ -1,4 +1,4 @@
-"""MembershipManager: who is replaced, by whom, in how many steps."""
+"""MembershipManager adds, replaces, demotes and removes members."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from tests.node.core.fake_leader import MEMBERS, hello, make_manager, propose
 
 
 def test_a_wiped_voter_is_replaced_in_one_change_by_a_joining_learner() -> None:
-    """Whoever leads afterwards can finish it: the intention is in the membership."""
+    """The JOINING role is stored in the membership, so any later leader can finish the
+    promotion.
+    """
     raft, manager = make_manager()
     manager.introduced(NodeId(3), hello(99))
     manager.upkeep()
@@ -25,8 +27,10 @@ def test_a_wiped_voter_is_replaced_in_one_change_by_a_joining_learner() -> None:
     )
 
 
-def test_an_empty_server_gets_a_members_id_only_after_it_has_chosen_the_cluster():
-    """Another cluster's replacement dialled an outdated address, and displaced a stopped voter."""
+def test_an_empty_server_replaces_a_member_only_after_it_has_the_cluster_id():
+    """Otherwise an empty server of another cluster that dials an outdated address could displace a
+    stopped voter.
+    """
     raft, manager = make_manager()
     manager.introduced(NodeId(3), {**hello(99), "cluster_id": b""})
     manager.upkeep()
@@ -39,7 +43,6 @@ def test_an_empty_server_gets_a_members_id_only_after_it_has_chosen_the_cluster(
 
 
 def test_a_wiped_learner_stays_a_learner() -> None:
-    """Nobody becomes a voter by losing a disk."""
     raft, manager = make_manager()
     raft.membership = Membership((*MEMBERS[:2], replace(MEMBERS[2], role=MemberRole.LEARNER)))
     manager.introduced(NodeId(3), hello(99))
@@ -48,8 +51,8 @@ def test_a_wiped_learner_stays_a_learner() -> None:
     assert raft.proposed[0].members[2].role is MemberRole.LEARNER
 
 
-def test_members_as_listed_and_strangers_change_nothing() -> None:
-    """A stranger waits until an operator adds it."""
+def test_hellos_of_unchanged_members_and_unknown_servers_propose_no_change() -> None:
+    """An unknown server remains a candidate until an operator adds it."""
     raft, manager = make_manager()
     manager.introduced(NodeId(3), {**hello(13, ""), "client": ""})
     manager.introduced(NodeId(4), hello(77))
@@ -59,8 +62,8 @@ def test_members_as_listed_and_strangers_change_nothing() -> None:
     assert [member.id for member in manager.candidates] == [4]
 
 
-def test_adding_needs_an_introduction_and_makes_a_learner() -> None:
-    """Its incarnation is known only from itself."""
+def test_add_requires_a_hello_from_the_server_and_makes_it_a_learner() -> None:
+    """The leader gets the server's incarnation only from its hello."""
     raft, manager = make_manager()
     with pytest.raises(MembershipError, match="not contacted the leader"):
         manager.change("add", 4)
@@ -70,8 +73,8 @@ def test_adding_needs_an_introduction_and_makes_a_learner() -> None:
     assert raft.proposed[0].members[3].role is MemberRole.LEARNER
 
 
-def test_a_node_that_nobody_could_reach_is_not_added() -> None:
-    """It would be a member for good, and never get the log."""
+def test_a_server_with_a_wildcard_peer_address_cannot_be_added() -> None:
+    """It would become a permanent member that never receives the log."""
     raft, manager = make_manager()
     manager.introduced(NodeId(4), hello(77, "0.0.0.0:2281"))
     with pytest.raises(
@@ -83,8 +86,7 @@ def test_a_node_that_nobody_could_reach_is_not_added() -> None:
     assert raft.proposed == []
 
 
-def test_a_member_that_moved_is_listed_where_it_is() -> None:
-    """It has been started with other addresses; the leader itself too."""
+def test_the_membership_is_updated_when_a_follower_or_the_leader_changes_address() -> None:
     raft, manager = make_manager()
     known = replace(MEMBERS[2], peer="old:1", client="c:1", http="h:1")
     raft.membership = Membership((*MEMBERS[:2], known))
@@ -98,8 +100,8 @@ def test_a_member_that_moved_is_listed_where_it_is() -> None:
     assert raft.proposed[0].members[0] == replace(MEMBERS[0], peer="first:1", client="c:1")
 
 
-def test_an_address_that_nobody_can_dial_replaces_none() -> None:
-    """It says where a node listens, not where it is."""
+def test_a_wildcard_address_does_not_replace_a_members_peer_address() -> None:
+    """Peers cannot connect to a wildcard address."""
     raft, manager = make_manager()
     raft.membership = Membership((*MEMBERS[:2], replace(MEMBERS[2], peer="p:1", client="c:1")))
     manager.introduced(NodeId(3), hello(13, "0.0.0.0:2281"))
@@ -107,9 +109,10 @@ def test_an_address_that_nobody_can_dial_replaces_none() -> None:
     assert raft.proposed == []
 
 
-def test_who_was_removed_or_is_gone_takes_nobodys_place() -> None:
-    """Such an introduction, kept for later, has made a new leader replace the member that another
-    one had let in under that id."""
+def test_a_removed_or_disconnected_server_does_not_replace_a_member() -> None:
+    """With such a stale hello, a new leader would replace the member that an earlier leader
+    admitted under the same id.
+    """
     raft, manager = make_manager()
     manager.introduced(NodeId(3), {**hello(99), "empty": False})
     manager.introduced(NodeId(2), hello(99))
@@ -130,8 +133,9 @@ def test_who_was_removed_or_is_gone_takes_nobodys_place() -> None:
         ("dance", 1, "unknown action"),
     ],
 )
-def test_a_change_that_makes_no_sense_says_why(action: str, node: int, reason: str) -> None:
-    """Before anything is proposed."""
+def test_an_invalid_membership_change_is_rejected_with_the_reason(
+    action: str, node: int, reason: str
+) -> None:
     raft, manager = make_manager()
 
     with pytest.raises(MembershipError, match=reason):
@@ -140,7 +144,6 @@ def test_a_change_that_makes_no_sense_says_why(action: str, node: int, reason: s
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
-    """A cluster without voters cannot decide anything any more."""
     raft, manager = make_manager()
     raft.membership = Membership(MEMBERS[:1])
 
@@ -149,8 +152,9 @@ def test_the_last_voter_cannot_be_removed() -> None:
 
 
 @pytest.mark.parametrize(("voters", "expected"), [(1, (1, 1, 0)), (3, (3, 2, 1)), (5, (5, 3, 2))])
-def test_tolerance_counts_voters(voters: int, expected: tuple[int, int, int]) -> None:
-    """(voters, majority, how many may fail)."""
+def test_tolerance_returns_the_voter_count_majority_and_tolerated_failures(
+    voters: int, expected: tuple[int, int, int]
+) -> None:
     members = tuple(Member(NodeId(node), Incarnation(node)) for node in range(1, voters + 1))
 
     assert tolerance(Membership(members)) == expected
@@ -161,8 +165,7 @@ def observer_hello(incarnation, **changes):
     return {**hello(incarnation), "observer": True, **changes}
 
 
-def test_an_observer_is_added_once_it_has_chosen_the_cluster():
-    """No operator is needed, and it is not marked for promotion."""
+def test_an_observer_is_added_automatically_once_it_has_the_cluster_id():
     raft, manager = make_manager()
     manager.introduced(NodeId(4), observer_hello(44, cluster_id=b""))
     manager.upkeep()
@@ -209,8 +212,8 @@ def test_a_voter_is_demoted_unless_it_is_the_last():
 
 
 @pytest.mark.slow
-def test_members_are_refused_before_the_hello_overflows():
-    """Servers could no longer connect to each other."""
+def test_new_members_are_rejected_before_the_hello_exceeds_its_size_limit():
+    """With an oversized hello, servers could no longer connect to each other."""
     raft, manager = make_manager()
     for node in range(4, 200):
         manager.introduced(NodeId(node), observer_hello(node, peer="h" * 250 + ":1"))
@@ -223,7 +226,7 @@ def test_members_are_refused_before_the_hello_overflows():
 
 
 @pytest.mark.parametrize(("level", "expected"), [(1, True), (2, False)])
-def test_addresses_are_withheld_only_at_feature_level_2(level, expected):
+def test_publish_client_false_takes_effect_only_at_feature_level_2(level, expected):
     """An older release could not decode the membership."""
     raft, manager = make_manager(level)
     manager.introduced(NodeId(3), {**hello(13), "publish_client": False})

@@ -1,5 +1,6 @@
-"""A node whose log is stuck, or whose tree cannot be written: it keeps nobody waiting, and ends
-where nothing else is left."""
+"""A server whose log or tree cannot be written disconnects its clients, and stops if it cannot
+recover.
+"""
 
 from __future__ import annotations
 
@@ -17,27 +18,26 @@ GIVE_UP_MS = APPLY_FAILURES_TO_END * APPLY_RETRY_MS
 
 
 def closed_after(single: Single, client: Peer, duration_ms: int) -> bool:
-    """Whether the node has hung up by then."""
+    """Advance the clock, and return whether the server has closed the connection."""
     single.pass_ms(duration_ms)
     return client.link.is_closed
 
 
 def fatal_after(single: Single, duration_ms: int) -> BaseException | None:
-    """Why the node has ended by then."""
+    """Advance the clock, and return the server's fatal error, if any."""
     single.pass_ms(duration_ms)
     return single.fatal
 
 
 @pytest.fixture
 def single() -> Single:
-    """With a node to write to."""
+    """A server with the znode /a."""
     made = Single()
     made.client().call(create("/a"))
     return made
 
 
-def test_clients_leave_a_node_whose_log_is_stuck(single: Single) -> None:
-    """Those that are there, and those that come back; until the disk goes on."""
+def test_old_and_new_clients_are_disconnected_while_log_writes_hang(single: Single) -> None:
     client = single.client()
     single.hands.disk_works = False
     client.send(put("/a", b"1"))
@@ -52,11 +52,12 @@ def test_clients_leave_a_node_whose_log_is_stuck(single: Single) -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_tree_that_cannot_be_written_is_given_up(
+def test_the_server_stops_after_tree_writes_have_failed_for_30_seconds(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is tried again and again; clients are sent away; after half a minute the node ends and
-    its tree is built anew."""
+    """Clients are disconnected earlier. The shutdown marker is cleared so that the tree
+    is rebuilt.
+    """
     client = single.client()
     monkeypatch.setattr(single.store.machine, "apply_steps", fails_with(StorageError("EIO")))
     client.send(put("/a", b"1"))
@@ -69,8 +70,10 @@ def test_a_tree_that_cannot_be_written_is_given_up(
 
 
 @pytest.mark.uncompiled
-def test_a_full_disk_is_waited_for(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without space there is nothing wrong with the tree."""
+def test_tree_writes_that_fail_on_a_full_disk_do_not_stop_the_server(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A full disk does not mean that the tree is damaged."""
     monkeypatch.setattr(single.store.space, "look", lambda: None)
     monkeypatch.setattr(single.store.space, "reason", "disk: full")
     monkeypatch.setattr(single.store.space, "disk_is_short", True)
@@ -81,10 +84,10 @@ def test_a_full_disk_is_waited_for(single: Single, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.uncompiled
-def test_a_used_up_quota_does_not_keep_a_sick_tree(
+def test_failing_tree_writes_stop_the_server_even_if_the_quota_is_exhausted(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It could not shrink either: nothing is applied to it."""
+    """Waiting would not help: the tree cannot shrink while no entry is applied."""
     monkeypatch.setattr(single.store.space, "look", lambda: None)
     monkeypatch.setattr(single.store.space, "reason", "quota: 9 replicated bytes of 9")
     monkeypatch.setattr(single.store.machine, "apply_steps", fails_with(StorageError("EIO")))
@@ -93,10 +96,9 @@ def test_a_used_up_quota_does_not_keep_a_sick_tree(
 
 
 @pytest.mark.uncompiled
-def test_damage_in_the_tree_ends_the_node_at_once(
+def test_corruption_during_apply_stops_the_server_without_a_retry(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is never tried again."""
     error = CorruptionError("table 'nodes', key 00: checksum")
     client = single.client()
     monkeypatch.setattr(single.store.machine, "apply_steps", fails_with(error))
@@ -106,10 +108,9 @@ def test_damage_in_the_tree_ends_the_node_at_once(
 
 
 @pytest.mark.uncompiled
-def test_a_flush_that_meets_damage_ends_the_node(
+def test_corruption_during_a_periodic_flush_stops_the_server(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also one that only housekeeping asks for."""
     error = CorruptionError("page 3")
 
     def flush_step() -> None:
@@ -121,10 +122,10 @@ def test_a_flush_that_meets_damage_ends_the_node(
     assert single.fatal is error
 
 
-def test_a_compaction_of_the_log_that_fails_ends_the_node(
+def test_a_failed_log_compaction_stops_the_server_immediately(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """At once, and not with the next write: what a failed sync left is unknown."""
+    """The state of the file is unknown after a failed sync."""
     error = StorageError("log: Input/output error")
     client = single.client()
     client.call(put("/a", b"1"))
@@ -142,7 +143,9 @@ def test_a_compaction_of_the_log_that_fails_ends_the_node(
 
 
 def test_a_flush_that_failed_for_a_snapshot_is_retried(single):
-    """Without waiting for the next write, so that an idle server notices a sick tree."""
+    """The retry does not wait for the next write, so an idle server also detects an unwritable tree
+    and disconnects its clients.
+    """
     outcomes = []
     client = single.client()
     single.store.tree.engine.commit_error = StorageError("EIO")
@@ -153,8 +156,10 @@ def test_a_flush_that_failed_for_a_snapshot_is_retried(single):
     assert closed_after(single, client, LEAVE_MS + 100)
 
 
-def test_a_flush_that_has_recovered_leaves_the_node_healthy(single):
-    """An idle server reported itself as stuck as soon as it had work again."""
+def test_the_server_is_no_longer_stuck_after_a_failed_flush_is_retried_successfully(single):
+    """A leftover failure would make an idle server report itself as stuck as soon as it has work
+    again.
+    """
     engine, applier = single.store.tree.engine, single.node.driver.applier
     engine.commit_error = StorageError("EIO")
     single.node.housekeeping.take_snapshot(lambda _outcome: None)

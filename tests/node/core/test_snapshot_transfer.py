@@ -48,7 +48,7 @@ def flipped_bit(data):
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("fault", [disk_error, flipped_bit])
 def test_a_follower_catches_up_after_a_fault_in_the_last_chunk(monkeypatch, fault):
-    """The last chunk freezes the follower's log until Raft is told the outcome."""
+    """The last chunk freezes the follower's log until the outcome is reported to Raft."""
     trio = Trio()
     follower, faults = trio.follower, [fault]
     receive_chunk = follower.store.snapshots.receive_chunk

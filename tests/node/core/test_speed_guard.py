@@ -1,4 +1,4 @@
-"""Who ends a follower's wait for a message that arrives very slowly."""
+"""Failover when the leader's messages arrive very slowly, and reporting of slow followers."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ class Trickle:
         return any(it.node.raft.is_leader for it in self.followers)
 
 
-def test_a_leader_that_steps_down_before_it_knows_that_it_is_slow_frees_its_followers():
+def test_followers_elect_a_new_leader_if_a_leader_with_slow_links_steps_down():
+    """The leader steps down before it has detected that its links are slow."""
     trickle = Trickle(Trio())
 
     trickle.leader.node.woke_after_stall(1_000)
@@ -39,7 +40,7 @@ def test_a_leader_that_steps_down_before_it_knows_that_it_is_slow_frees_its_foll
     assert trickle.has_successor
 
 
-def test_a_leader_that_steps_down_keeps_links_that_work():
+def test_a_leader_that_steps_down_does_not_reset_working_links():
     trio, resets = Trio(), []
     leader = trio.leader
     leader.reset = resets.append
@@ -51,8 +52,8 @@ def test_a_leader_that_steps_down_keeps_links_that_work():
 
 
 @pytest.mark.parametrize("is_older", [True, False])
-def test_followers_limit_their_wait_only_for_a_leader_of_an_older_release(is_older):
-    """Such a leader never resets its links."""
+def test_followers_time_out_on_a_slow_message_only_if_the_leader_runs_an_older_release(is_older):
+    """A leader of an older release never resets its slow links."""
     trickle = Trickle(Trio())
     leader = trickle.leader
     leader.reset = lambda _peer: None
@@ -70,9 +71,12 @@ def test_followers_limit_their_wait_only_for_a_leader_of_an_older_release(is_old
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_connected", [True, False])
-def test_a_follower_limits_its_wait_while_another_voter_runs_an_older_release(is_connected):
-    """The leader cannot measure that voter, so it never finds that the others would do better. If
-    that voter is down, they would not."""
+def test_a_follower_times_out_on_a_slow_message_if_a_connected_voter_is_an_older_release(
+    is_connected,
+):
+    """The leader cannot measure the older voter, so it never detects that another leader would be
+    faster. If that voter is down, a leader change would not help.
+    """
     trickle = Trickle(Trio())
     newer, older = trickle.followers
     trickle.leader.reset = lambda _peer: None
@@ -85,7 +89,7 @@ def test_a_follower_limits_its_wait_while_another_voter_runs_an_older_release(is
     assert (newer.node.raft.leader == trickle.leader.id) != is_connected
 
 
-def test_the_wait_for_an_older_leader_begins_again_with_each_message():
+def test_each_message_from_a_leader_of_an_older_release_restarts_the_timeout():
     trio = Trio()
     leader, follower = trio.leader, trio.follower
     follower.handler.on_link_up(leader.id, leader.hello() | {"feature_level": PINGS_LEVEL - 1})
@@ -99,7 +103,8 @@ def test_the_wait_for_an_older_leader_begins_again_with_each_message():
 
 
 @pytest.mark.slow
-def test_a_slow_follower_stays_named_through_one_good_measurement_but_not_for_ever():
+def test_a_follower_is_reported_as_slow_until_it_has_been_fast_for_a_while():
+    """A single fast measurement does not clear the report."""
     trio = Trio()
     leader, slow = trio.leader, trio.follower
     prompt = slow.submit

@@ -24,7 +24,7 @@ def test_an_idle_cluster_keeps_testing_every_link_and_disk_without_adding_to_the
         assert server.node.raft.last_index == last
 
 
-def test_a_link_to_a_new_process_is_tested_as_soon_as_it_answers():
+def test_the_link_to_a_restarted_peer_is_tested_right_after_its_first_pong():
     trio = Trio()
     leader, follower, pongs = trio.leader, trio.follower, []
     leader.handler.on_link_up(follower.id, follower.hello() | {"process": b"restarted"})
@@ -41,8 +41,8 @@ def test_a_link_to_a_new_process_is_tested_as_soon_as_it_answers():
     assert all(it.tested_ago_ms is not None for it in leader.node.statistics().speeds.links)
 
 
-def test_a_server_of_an_older_release_is_sent_no_message_that_it_does_not_know():
-    """It would close the link."""
+def test_ping_and_handover_are_not_sent_to_a_server_of_an_older_release():
+    """That server would close the link on an unknown message type."""
     trio = Trio()
     leader, old, sent = trio.leader, trio.follower, []
     leader.handler.on_link_up(old.id, old.hello() | {"feature_level": PINGS_LEVEL - 1})
@@ -58,7 +58,7 @@ def test_a_server_of_an_older_release_is_sent_no_message_that_it_does_not_know()
     assert recipients == {it.id for it in trio.servers} - {leader.id, old.id}
 
 
-def test_pings_alone_do_not_keep_a_leader():
+def test_a_leader_steps_down_if_only_pings_are_delivered():
     trio = Trio()
     leader = trio.leader
     for server in trio.servers:
@@ -73,8 +73,10 @@ def test_pings_alone_do_not_keep_a_leader():
     assert not leader.node.raft.is_leader
 
 
-def test_a_disk_that_hangs_in_an_idle_cluster_disconnects_nobody():
-    """All disks may share one storage system. Clients that do not write outlast its outage."""
+def test_hanging_disks_in_an_idle_cluster_do_not_mark_servers_as_stuck():
+    """All disks may share one storage system. Clients that do not write should stay connected
+    during its outage.
+    """
     trio = Trio()
     leader = trio.leader
     for server in trio.servers:

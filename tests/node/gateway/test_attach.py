@@ -1,4 +1,4 @@
-"""Handshakes that take long: what was sent again, and clients that have gone."""
+"""Slow session handshakes: resent commands, timeouts, and clients that disconnect."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Walked(dict[Any, Any]):
-    """Counts how often somebody goes through all of it."""
+    """A dict that counts how often it is iterated."""
 
     walks = 0
 
@@ -27,18 +27,18 @@ class Walked(dict[Any, Any]):
         return super().__iter__()
 
     def items(self) -> Any:
-        """One walk."""
+        """Count one iteration."""
         self.walks += 1
         return super().items()
 
     def values(self) -> Any:
-        """One walk."""
+        """Count one iteration."""
         self.walks += 1
         return super().values()
 
 
-def test_an_open_that_was_sent_again_leaves_one_session() -> None:
-    """The disk stalls, nothing is applied, so everything goes to the leader once more."""
+def test_a_resent_open_session_command_leaves_only_one_session() -> None:
+    """The stalled disk makes the gateway resend its unapplied commands to the leader."""
     single = Single()
     client = Peer(single)
     single.hands.disk_works = False
@@ -51,8 +51,8 @@ def test_an_open_that_was_sent_again_leaves_one_session() -> None:
     assert list(single.store.machine.sessions.ids()) == [client.conn.session]
 
 
-def test_a_session_opened_for_a_client_that_has_gone_is_closed_again() -> None:
-    """Each one, if its open was sent more than once."""
+def test_sessions_opened_for_a_disconnected_client_are_closed() -> None:
+    """A resent command can open more than one session for the client."""
     single = Single()
     client = Peer(single)
     single.hands.disk_works = False
@@ -65,8 +65,8 @@ def test_a_session_opened_for_a_client_that_has_gone_is_closed_again() -> None:
     assert not len(single.store.machine.sessions)
 
 
-def test_clients_that_give_up_cost_no_search_for_their_handshakes() -> None:
-    """Without a quorum thousands wait, give up and come again."""
+def test_a_disconnect_removes_its_handshake_without_scanning_the_others() -> None:
+    """Without a quorum, thousands of clients wait, time out and reconnect."""
     single = Single()
     attachments = single.node.gateway.attachments
     attachments._pending, attachments._behind = pending, behind = Walked(), Walked()
@@ -86,8 +86,8 @@ def test_clients_that_give_up_cost_no_search_for_their_handshakes() -> None:
     assert pending.walks == behind.walks == 0
 
 
-def test_a_session_ahead_of_the_whole_cluster_has_expired() -> None:
-    """Both protocols are told before a client gives up on the handshake."""
+def test_a_client_whose_last_zxid_is_ahead_of_the_cluster_gets_session_expired() -> None:
+    """On both protocols, the reply must arrive before the client's handshake times out."""
     single = Single()
     native, zookeeper = Peer(single), ZooPeer(single)
     (asked,) = native.send(rq.Connect(2, b"x" * 16, 10_000, 5_000, "test"))
@@ -99,8 +99,10 @@ def test_a_session_ahead_of_the_whole_cluster_has_expired() -> None:
     assert zookeeper.shaken().session == 0
 
 
-def test_a_lagging_server_expires_no_session(monkeypatch) -> None:
-    """It has not reached the leader's commit index, so the revision may well exist."""
+def test_a_lagging_server_does_not_report_session_expired_to_a_client_ahead_of_it(
+    monkeypatch,
+) -> None:
+    """The server has not reached the leader's commit index, so the client's revision may exist."""
     single = Single()
     monkeypatch.setattr(single.node.rounds, "next_id", 10**6)
     native, zookeeper = Peer(single), ZooPeer(single)
@@ -126,8 +128,8 @@ def _crowd(single, count):
     return peers
 
 
-def test_a_crowd_opens_its_sessions_in_order():
-    """Each gets one, although all are sent twice, and a client that has gone keeps none."""
+def test_many_clients_get_one_session_each_in_order_despite_a_resend():
+    """The client that disconnected keeps no session."""
     single = Single()
     single.hands.disk_works = False
     peers = _crowd(single, 300)
@@ -143,7 +145,7 @@ def test_a_crowd_opens_its_sessions_in_order():
 
 @pytest.mark.uncompiled
 def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
-    """The command that attaches it is lost on its way to the leader for several timeouts."""
+    """The attach command is dropped on its way to the leader for several session timeouts."""
     single = Single()
     first = Peer(single)
     session, secret = first.connect(timeout_ms=1_000).body[:2]
@@ -161,8 +163,8 @@ def test_a_session_does_not_expire_while_its_handshake_waits(monkeypatch):
     assert (second.reply(xid).code, second.conn.session) == (0, session)
 
 
-def test_waiting_handshakes_do_not_exceed_the_limit_on_sessions():
-    """None of them is applied yet when the others arrive."""
+def test_concurrent_handshakes_do_not_exceed_the_session_limit():
+    """All handshakes arrive before any session is created."""
     single = Single(sessions_max=200)
     peers = _crowd(single, 600)
 
@@ -174,8 +176,8 @@ def test_waiting_handshakes_do_not_exceed_the_limit_on_sessions():
     assert not list(single.node.gateway.attachments.unapplied())
 
 
-def test_the_socket_of_a_waiting_zookeeper_handshake_is_read():
-    """Otherwise the server would not notice that its client has given up."""
+def test_a_connection_is_not_paused_during_a_zookeeper_handshake():
+    """Otherwise the server would not notice that the client has disconnected."""
     single = Single()
     peer = ZooPeer(single)
     peer.shake(0, bytes(16))
@@ -188,7 +190,7 @@ def test_the_socket_of_a_waiting_zookeeper_handshake_is_read():
 
 @pytest.mark.uncompiled
 def test_handshakes_time_out_together_without_a_leader(monkeypatch):
-    """Each gets its whole time, and none is sent again afterwards."""
+    """No handshake fails before its timeout, and none is resent afterwards."""
     single = Single()
     forwarder = single.node.forwarder
     monkeypatch.setattr(forwarder, "flush", partial(_lose_commands, forwarder))
@@ -203,8 +205,8 @@ def test_handshakes_time_out_together_without_a_leader(monkeypatch):
 
 
 @pytest.mark.parametrize("is_reached", [True, False])
-def test_handshakes_ahead_of_the_server_are_reviewed_in_steps(is_reached):
-    """Thousands were started, or refused, in one iteration of the event loop."""
+def test_handshakes_that_wait_for_the_server_to_catch_up_are_processed_in_steps(is_reached):
+    """Otherwise thousands would be started or rejected in one iteration of the event loop."""
     single = Single()
     client, attachments = single.client(), single.node.gateway.attachments
     peers = [Peer(single) for _ in range(600)]

@@ -1,4 +1,4 @@
-"""What the audit log records of native and ZooKeeper requests."""
+"""Audit log records of native and ZooKeeper requests."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_off_by_default():
     assert type(peer.conn.codec) is NativeCodec
 
 
-def test_a_write_names_who_where_and_what():
+def test_the_record_of_a_write_has_the_identity_address_operation_and_path():
     """The record has the final path of a sequential znode, and neither value nor password."""
     single, records = _audited()
     peer = single.client()
@@ -63,7 +63,7 @@ def test_a_token_in_a_created_path_is_masked():
 
 
 @pytest.mark.parametrize("reads", [False, True])
-def test_denials_always_and_allowed_reads_on_request(reads):
+def test_denials_are_always_recorded_and_allowed_reads_only_if_enabled(reads):
     """A write that fails for another reason than access counts as allowed, with its error."""
     single, records = _audited(reads=reads)
     peer = single.client()
@@ -98,7 +98,7 @@ def test_denials_inside_transactions():
     ]
 
 
-def test_reusing_an_xid_hides_nothing():
+def test_requests_that_reuse_an_xid_are_recorded_correctly():
     """ZooKeeper clients choose their xids, and exists and setData share a reply format."""
     single, records = _audited()
     peer = zk.zoo(single)
@@ -113,8 +113,8 @@ def test_reusing_an_xid_hides_nothing():
     assert not peer.conn.codec.pending
 
 
-def test_hanging_up_hides_nothing():
-    """A write still commits after its client has gone."""
+def test_a_write_is_recorded_as_unknown_if_its_client_disconnects():
+    """The write still commits after the disconnect."""
     single, records = _audited()
     peer = single.client()
     peer.send(create("/a"))
@@ -124,8 +124,7 @@ def test_hanging_up_hides_nothing():
     assert records.outline() == [("create", "/a", "unknown")]
 
 
-def test_administrative_calls():
-    """Changes and refusals are recorded with their secrets masked."""
+def test_a_denied_admin_call_is_recorded_with_its_secrets_masked():
     single, records = _audited(super_digest=digest_of("super:secret"))
     peer = single.client()
     peer.call(rq.Admin(rq.STATUS, {}))
@@ -154,8 +153,7 @@ def test_the_text_of_a_search_is_masked():
     assert records[-1]["arguments"] == {"path": "/", "text": "***"}
 
 
-def test_a_record_names_only_the_values_in_the_reply():
-    """A watch with values looked like one without them, and a search did not name its matches."""
+def test_a_record_lists_the_paths_whose_values_the_reply_contained():
     single, records = _audited(reads=True)
     peer = single.client()
     peer.call(create("/a", b"one"))
@@ -176,8 +174,8 @@ def test_a_record_names_only_the_values_in_the_reply():
 
 
 @pytest.mark.parametrize("entries", [0, LOADED_AT_ONCE])
-def test_a_history_record_names_the_values_beyond_its_path(entries):
-    """Asking for a missing child returned its parent's value, and the record named only the child.
+def test_the_record_of_a_history_call_lists_other_paths_whose_values_it_returned(entries):
+    """For example, the history of a missing child includes its parent's value.
 
     A page with a long ACL is encoded before it reaches the audit log.
     """
@@ -205,8 +203,8 @@ def test_a_history_record_names_the_values_beyond_its_path(entries):
 @pytest.mark.parametrize(
     "name", ["x" * 5_000, f"coord_{'a' * 16}_{'b' * 32}"], ids=["long", "token"]
 )
-def test_a_path_that_cannot_be_recorded_is_covered_by_an_ancestor(name):
-    """The manual's query compares whole paths, so it missed one that was shortened or masked."""
+def test_a_too_long_or_masked_path_is_recorded_as_values_under_an_ancestor(name):
+    """The manual's query compares whole paths, so it would miss a shortened or masked path."""
     single, records = _audited(reads=True, feature_level=FEATURE_LEVEL)
     peer, path = single.client(), f"/top/{name}/key"
     for it in ("/top", f"/top/{name}", path):
@@ -217,7 +215,7 @@ def test_a_path_that_cannot_be_recorded_is_covered_by_an_ancestor(name):
         assert "values" not in records[-1]
 
 
-def test_a_record_names_the_values_that_a_transaction_compared():
+def test_a_record_lists_the_paths_whose_values_a_transaction_compared():
     """Comparisons reveal a value step by step, whether they hold or fail."""
     single, records = _audited()
     peer = single.client()
@@ -236,7 +234,7 @@ def test_a_record_names_the_values_that_a_transaction_compared():
         assert (records[-1]["op"], records[-1].get("values")) == ("multi", values), operations
 
 
-def test_credentials_in_odd_places_stay_out():
+def test_credentials_in_auth_requests_and_acls_are_not_recorded():
     """A credential without a colon, an auth ACL's id and a digest's hash are all secrets."""
     single, records = _audited()
     peer = zk.zoo(single)

@@ -1,4 +1,4 @@
-"""Who may know of which paths."""
+"""visible_paths filters out the paths that a client may not see."""
 
 from __future__ import annotations
 
@@ -11,8 +11,12 @@ from coord.store.query.reader import TreeReader
 from tests.support.node.single import Single, create
 
 
-def test_few_directories_that_are_gone_are_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each may take milliseconds, and a session may have left nodes in thousands of them."""
+def test_visible_paths_limits_acl_lookups_of_deleted_directories(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each lookup may take milliseconds, and a session may have had znodes in thousands of deleted
+    directories.
+    """
     single = Single()
     client = single.client()
     for number in range(DELETED_LOOKUPS_MAX + 10):

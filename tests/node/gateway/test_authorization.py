@@ -52,8 +52,9 @@ def outsider(owner):
         pytest.param(OPEN, [rq.SetAcl("/key", PRIVATE, -1), rq.Delete("/key", -1)], id="deleted"),
     ],
 )
-def test_replay_needs_read_then_and_now(owner, outsider, first, later):
-    """A resumed watch skips protected events and delivers the others."""
+def test_a_replayed_event_requires_read_permission_both_at_its_revision_and_now(
+    owner, outsider, first, later
+):
     single = owner.single
     resume = (single.store.machine.history_id, single.node.reader.revision)
     ok(owner, rq.Create("/key", b"secret", first, 0, 0), *later, create("/open", b"public"))
@@ -94,8 +95,7 @@ def test_a_replay_does_not_reuse_the_acls_of_an_earlier_one(owner, outsider):
         ([STATS], rq.Delete(STATS, -1)),
     ],
 )
-def test_only_the_owner_changes_a_quota(owner, outsider, existing, write):
-    """Alone or in a transaction, the write is denied and the session goes on."""
+def test_only_the_owner_of_a_subtree_can_change_its_quota(owner, outsider, existing, write):
     ok(owner, *map(create, existing))
     before = subtree(owner.single.node.reader, "/")
 
@@ -108,8 +108,7 @@ def test_only_the_owner_changes_a_quota(owner, outsider, existing, write):
     ok(owner, write)
 
 
-def test_zookeeper_clients_are_denied_in_order(outsider):
-    """Pipelined requests keep their order around a denied write."""
+def test_pipelined_zookeeper_requests_keep_their_order_around_a_denied_write(outsider):
     peer = zk.zoo(outsider.single)
     peer.send(zk.create("/a"), zk.create(LIMITS), zk.create("/a/b"), zk.get("/a/b"))
     peer.send(zk.multi(zk.create(LIMITS)), zk.exists(LIMITS))
@@ -121,7 +120,7 @@ def test_zookeeper_clients_are_denied_in_order(outsider):
 
 @pytest.mark.usefixtures("outsider")
 def test_a_denied_write_has_a_stored_result(owner):
-    """A repeat and result_of report the same denial."""
+    """A retry and result_of report the same denial."""
     peer = Peer(owner.single)
     session, secret = peer.connect().body[:2]
     first = peer.call(create(LIMITS))
@@ -132,8 +131,8 @@ def test_a_denied_write_has_a_stored_result(owner):
     assert asked.body[:3] == ("applied", DENIED, first.revision)
 
 
-def test_a_quota_on_an_open_ancestor_is_denied(owner, outsider):
-    """One protected znode anywhere in the subtree is enough; the superuser passes."""
+def test_a_quota_change_is_denied_if_any_znode_in_the_subtree_is_protected(owner, outsider):
+    """The superuser is exempt."""
     siblings = rq.Multi(tuple(create(f"/app/{n}") for n in range(QUOTA_SLICE + 1)))
     ok(owner, rq.SetAcl("/app", OPEN, -1), siblings)
     ok(outsider, create(LIMITS))
@@ -152,8 +151,8 @@ def test_the_quota_check_sees_earlier_writes_of_the_session(owner, outsider):
 
 
 @pytest.mark.uncompiled
-def test_apply_accepts_an_unchecked_quota(owner, outsider, monkeypatch):
-    """An entry proposed by a server without the check keeps its result."""
+def test_apply_does_not_check_the_permission_for_a_quota_change(owner, outsider, monkeypatch):
+    """An entry that was proposed by a server without the check must keep its result."""
     monkeypatch.setattr("coord.node.gateway.writes.encoding.affects_quota", lambda _: False)
     ok(outsider, create(LIMITS, ONE_ZNODE), create(STATS))
 
@@ -169,8 +168,9 @@ def test_apply_accepts_an_unchecked_quota(owner, outsider, monkeypatch):
         (create("/app/open/x"), "count=3", "/app would exceed its hard quota"),
     ],
 )
-def test_errors_give_figures_only_to_readers(owner, outsider, write, detailed, redacted):
-    """The error code is the same for both."""
+def test_error_messages_include_versions_and_counts_only_with_read_permission(
+    owner, outsider, write, detailed, redacted
+):
     ok(owner, create("/app/open"), create(LIMITS, ONE_ZNODE), create(STATS))
     full, brief = owner.call(write), outsider.call(write)
 
@@ -184,7 +184,7 @@ def test_errors_give_figures_only_to_readers(owner, outsider, write, detailed, r
     [rq.Set("/a", b"", 7), rq.SetAcl("/a", OPEN, 7), rq.Multi((rq.Check("/a", 7),))],
 )
 def test_a_stored_version_mismatch_is_redacted_once_the_znode_is_protected(owner, write):
-    """The figures are found by their wording, and each of these writes has its own message."""
+    """Redaction matches the text of the message, which differs for each of these writes."""
     peer = owner.single.client()
     ok(owner, create("/a"))
     assert "has version 0" in peer.call(write).body[0]
@@ -195,8 +195,7 @@ def test_a_stored_version_mismatch_is_redacted_once_the_znode_is_protected(owner
     assert peer.reply(50).body[0].endswith("/a has another version")
 
 
-def test_later_pages_need_read_too(owner, outsider):
-    """A listing that began before the directory was protected cannot be continued."""
+def test_later_pages_of_a_listing_are_denied_after_read_permission_is_revoked(owner, outsider):
     ok(owner, create("/d"), create("/d/a"), create("/d/b"))
     revision = outsider.call(rq.Children("/d", False, 1, "", 1, 0)).body[3]
     ok(owner, rq.SetAcl("/d", PRIVATE, -1))
@@ -204,7 +203,7 @@ def test_later_pages_need_read_too(owner, outsider):
     assert outsider.call(rq.Children("/d", False, 1, "a", 1, revision)).code == DENIED
 
 
-def test_paths_below_a_protected_directory_are_visible_to_its_owner(owner):
+def test_paths_below_a_protected_directory_are_visible_only_to_its_owner(owner):
     """An open parent does not reveal them, and an unreadable root does not hide them."""
     ok(owner, create("/app/open"))
     reader, paths = owner.single.node.reader, ["/app/open/x", "/app/open/y"]

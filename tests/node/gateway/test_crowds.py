@@ -1,4 +1,4 @@
-"""Thousands of sessions or connections that end together do so in bounded steps."""
+"""Work on thousands of sessions or connections, such as ending them, is done in bounded steps."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.node.stepping import (
 
 
 def _overdue_together(single, count):
-    """Returns when the first of them have expired."""
+    """Open sessions with the same deadline, and wait until the first ones have expired."""
     for peer in open_sessions(single, count, 2_000):
         peer.send(get("/"))
     while len(single.store.machine.sessions) == count:
@@ -28,7 +28,7 @@ def _overdue_together(single, count):
 
 
 def test_sessions_expire_in_one_batch_per_tick():
-    """Another client's write waited behind 2,000 expiries."""
+    """Otherwise another client's write could wait behind thousands of expiries."""
     single = Single()
     _overdue_together(single, 300)
 
@@ -40,8 +40,7 @@ def test_sessions_expire_in_one_batch_per_tick():
     assert left == [*range(300 - EXPIRIES_AT_ONCE, 0, -EXPIRIES_AT_ONCE), 0]
 
 
-def test_expiries_do_not_pile_up_in_the_log():
-    """The next batch waits until the last one is applied."""
+def test_the_next_batch_of_expiries_waits_until_the_previous_one_is_applied():
     single = Single()
     _overdue_together(single, 300)
     single.hands.disk_works = False
@@ -54,8 +53,7 @@ def test_expiries_do_not_pile_up_in_the_log():
     assert not len(single.store.machine.sessions)
 
 
-def test_every_close_of_a_crowd_is_answered():
-    """Only the session that stays is left."""
+def test_hundreds_of_simultaneous_session_closes_all_succeed():
     single = Single(step_ms=ONE_STEP)
     staying, *crowd = open_sessions(single, 401)
     closes = [peer.send(rq.Close())[0] for peer in crowd]
@@ -75,8 +73,8 @@ def _with_waiting_close(single):
 
 
 @pytest.mark.parametrize("ending", ["lost", "close"])
-def test_a_close_that_waits_is_proposed_when_either_side_hangs_up(ending):
-    """Otherwise its locks would stay until the session expires."""
+def test_a_queued_close_request_ends_the_session_when_either_side_disconnects(ending):
+    """Otherwise the session's locks would be held until it expires."""
     single = Single()
     getattr(single.node.gateway, ending)(_with_waiting_close(single).conn)
     single.run()
@@ -84,8 +82,8 @@ def test_a_close_that_waits_is_proposed_when_either_side_hangs_up(ending):
     assert not len(single.store.machine.sessions)
 
 
-def test_connections_are_ended_in_slices_and_served_no_more():
-    """Each gets one notice, although the reason for ending them is reported repeatedly."""
+def test_end_all_closes_connections_in_slices_and_ignores_their_requests():
+    """Each connection gets one notice, even if end_all is called twice."""
     single = Single(step_ms=ONE_STEP)
     gateway, peers = single.node.gateway, open_sessions(single, 1_000)
     applied = single.store.machine.applied_index
@@ -102,7 +100,9 @@ def test_connections_are_ended_in_slices_and_served_no_more():
 
 
 def test_no_zookeeper_ping_is_answered_after_the_quorum_is_lost():
-    """A reply would tell the client that its session lives, even if the quorum is back by then."""
+    """The client would take a reply as proof that its session is alive. This applies even if the
+    quorum has been restored by then.
+    """
     single = Single()
     peers = [zk.ZooPeer(single) for _ in range(20)]
     for peer in peers:
@@ -121,8 +121,7 @@ def test_no_zookeeper_ping_is_answered_after_the_quorum_is_lost():
 
 
 @pytest.mark.uncompiled
-def test_a_new_leader_loads_some_sessions_on_every_tick(monkeypatch):
-    """None is forgotten: all expire."""
+def test_a_new_leader_loads_a_few_sessions_per_tick_and_expires_them_all(monkeypatch):
     monkeypatch.setattr("coord.session.expiry.LOADED_AT_ONCE", 2)
     single = Single()
     open_sessions(single, 20, 4_000)
@@ -143,8 +142,7 @@ def _kinds(peer):
     return [type(it).__name__ for it in peer.link.received]
 
 
-def test_a_snapshot_closes_connections_and_drops_watches_in_slices():
-    """Each connection gets one notice."""
+def test_installing_a_snapshot_closes_connections_and_drops_watches_in_slices():
     single = Single(step_ms=ONE_STEP)
     registry, peers = single.node.registry, open_sessions(single, 300)
     for peer in peers:
@@ -160,7 +158,7 @@ def test_a_snapshot_closes_connections_and_drops_watches_in_slices():
     assert all(peer.link.is_closed and _kinds(peer) == ["Reply", "NoticePush"] for peer in peers)
 
 
-def test_only_the_notice_follows_a_snapshot():
+def test_connections_receive_only_the_close_notice_after_a_snapshot_is_installed():
     """Events, results, reads, pings and handshakes complete while the connections wait to close."""
     single = Single()
     peers, late = open_sessions(single, 300), Peer(single)
@@ -189,8 +187,7 @@ def test_only_the_notice_follows_a_snapshot():
 
 
 @pytest.mark.parametrize("hangs_up", [False, True])
-def test_a_close_that_waits_is_proposed_after_a_snapshot(hangs_up):
-    """Also if the client hangs up before its connection's turn."""
+def test_a_queued_close_request_ends_the_session_after_a_snapshot_is_installed(hangs_up):
     single = Single()
     peer = _with_waiting_close(single)
     use_up_slice(single)
@@ -203,8 +200,8 @@ def test_a_close_that_waits_is_proposed_after_a_snapshot(hangs_up):
     assert not len(single.store.machine.sessions)
 
 
-def test_watches_that_wait_to_be_dropped_send_no_later_events():
-    """The closing connection gets only the events that were already queued."""
+def test_a_closing_connection_gets_only_the_events_that_were_already_queued():
+    """Its watches are still registered when the later write is applied."""
     single = Single()
     gateway, watcher, writer = single.node.gateway, single.client(), single.client()
     watcher.call(rq.Watch("/", 2, False, None))

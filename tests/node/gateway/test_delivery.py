@@ -50,8 +50,8 @@ def heard(peer):
     return [it.path for it in peer.link.received if isinstance(it, zk.Event)]
 
 
-def test_a_crowd_is_notified_in_slices(monkeypatch):
-    """All watchers of a znode used to be notified in one step. Others are served meanwhile."""
+def test_many_watchers_of_one_znode_are_notified_in_slices(monkeypatch):
+    """Other clients are served between the slices."""
     monkeypatch.setattr(matching, "STEP_ITEMS", 50)
     single = Single(step_ms=ONE_STEP)
     writer, peers = single.client(), [zk.zoo(single) for _ in range(300)]
@@ -102,9 +102,10 @@ def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch
 @pytest.mark.slow
 @pytest.mark.usefixtures("tiny_slices")
 @pytest.mark.parametrize("seed", range(8))
-def test_order_holds_whenever_a_request_arrives(seed):
-    """No reply, not even to a ping, names a revision whose events the client has not received. A
-    watch fires for the first change after the read that set it, and for no earlier one."""
+def test_events_and_replies_stay_ordered_under_random_request_timing(seed):
+    """No reply, not even to a ping, carries a revision whose events the client has not received. A
+    watch fires for the first change after the read that set it, and for no earlier one.
+    """
     single, noise = Single(step_ms=ONE_STEP), random.Random(seed)
     paths = [f"/d/{name}" for name in fill(single.client(), 12)]
     writer, reader, follower = (zk.zoo(single) for _ in range(3))
@@ -140,8 +141,8 @@ def test_order_holds_whenever_a_request_arrives(seed):
 
 
 @pytest.mark.usefixtures("tiny_slices")
-def test_a_ping_is_answered_while_a_batch_is_matched():
-    """Apply waits for matching, but sessions must not."""
+def test_a_ping_is_answered_while_changes_are_matched_against_watches():
+    """Apply waits for the matching, but heartbeats must not."""
     single = Single(step_ms=ONE_STEP)
     paths = [f"/d/{name}" for name in fill(single.client(), 20)]
     peer = zk.zoo(single)
@@ -172,7 +173,7 @@ def test_a_closing_session_receives_its_events_and_then_its_reply():
 
 @pytest.mark.usefixtures("tiny_slices")
 def test_queued_events_are_checked_against_the_acl_of_their_revision():
-    """Opening a znode later does not reveal the changes that it had while it was protected."""
+    """Relaxing a znode's ACL later does not reveal the changes made while it was protected."""
     single = Single(step_ms=ONE_STEP)
     writer, watcher = zk.zoo(single), zk.zoo(single)
     closed = [(ALL - READ, "world", "anyone")]
@@ -190,7 +191,9 @@ def test_queued_events_are_checked_against_the_acl_of_their_revision():
 
 
 def test_a_stream_that_is_far_behind_replays_history(monkeypatch):
-    """A client that does not read holds a bounded amount of memory, and still misses nothing."""
+    """A client that does not read uses a bounded amount of server memory, and still misses no
+    event.
+    """
     monkeypatch.setattr(event_queues, "BEHIND_BYTES", 1 * MIB)
     single = Single(step_ms=ONE_STEP)
     writer, slow = single.client(), single.client()
@@ -210,7 +213,9 @@ def test_a_stream_that_is_far_behind_replays_history(monkeypatch):
 
 
 def test_a_client_that_does_not_read_cannot_stop_apply(monkeypatch):
-    """Above the bound its events go to its socket, whose own limit disconnects it."""
+    """Above the queue's limit, events are written to the socket, which has a separate limit that
+    disconnects the client.
+    """
     monkeypatch.setattr(event_queues, "QUEUED_BYTES_MAX", 10_000)
     single = Single(step_ms=ONE_STEP)
     writer, stuck = zk.zoo(single), zk.zoo(single)
@@ -227,7 +232,7 @@ def test_a_client_that_does_not_read_cannot_stop_apply(monkeypatch):
 
 
 def test_watches_are_limited_per_server():
-    """The refusal is counted, and closing a connection makes room again."""
+    """The rejection is counted, and closing a connection frees capacity."""
     single = Single(step_ms=ONE_STEP)
     single.node.registry._bytes_max = 3 * WATCH_BYTES
     full, other = zk.zoo(single), single.client()
@@ -241,8 +246,8 @@ def test_watches_are_limited_per_server():
     assert other.call(get("/", watch=True)).code == 0
 
 
-def test_no_index_of_watches_is_one_large_dict(monkeypatch):
-    """Growing one stalled the server in proportion to the number of watches."""
+def test_the_watch_table_is_split_into_small_dicts(monkeypatch):
+    """Resizing one large dict would stall the server in proportion to the number of watches."""
     monkeypatch.setattr(tables, "CHUNK_PATHS_MAX", 100)
     usage = Usage()
     table = WatchTable(usage)
@@ -259,7 +264,7 @@ def test_no_index_of_watches_is_one_large_dict(monkeypatch):
     [rq.Admin(rq.STATUS, {}), rq.Admin(rq.SESSIONS, {}), rq.Admin(rq.HISTORY, {"path": "/a"})],
 )
 def test_pipelined_admin_calls_are_answered_in_slices(request_):
-    """They ran all at once. Without a session, those that had to wait were once refused."""
+    """Calls that must wait for a later slice succeed even without a session."""
     single = Single(step_ms=ONE_STEP)
     single.client().call(create("/a"))
     peer = Peer(single)
@@ -272,7 +277,9 @@ def test_pipelined_admin_calls_are_answered_in_slices(request_):
 
 
 def test_a_reply_that_is_already_queued_keeps_a_stream_from_switching_to_replay(monkeypatch):
-    """If matching took several slices, the write's reply arrived before its replayed events."""
+    """Otherwise, if matching takes several slices, the write's reply would arrive before its
+    replayed events.
+    """
     monkeypatch.setattr(event_queues, "BEHIND_BYTES", 0)
     monkeypatch.setattr(matching, "STEP_ITEMS", 4)
     single = Single(step_ms=ONE_STEP)
@@ -291,8 +298,10 @@ def test_a_reply_that_is_already_queued_keeps_a_stream_from_switching_to_replay(
     assert peer.link.received[-1] is peer.reply(xid)
 
 
-def test_a_client_with_too_many_events_is_closed_instead_of_holding_apply(monkeypatch):
-    """One that read promptly could stop all writes for as long as its events took to encode."""
+def test_a_client_with_too_many_events_is_disconnected_instead_of_blocking_apply(monkeypatch):
+    """Even a client that reads promptly could otherwise block all writes while its events are
+    encoded.
+    """
     monkeypatch.setattr(event_queues, "QUEUED_BYTES_MAX", 4 * MIB)
     monkeypatch.setattr(event_queues, "BEHIND_BYTES", 64 * MIB)
     single = Single(step_ms=1)
@@ -316,8 +325,10 @@ def test_a_client_with_too_many_events_is_closed_instead_of_holding_apply(monkey
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_an_old_value_that_history_has_dropped_is_never_left_out(is_late, monkeypatch):
-    """It is read while the tree still has it. If that is too late, the connection is closed."""
+def test_an_event_never_omits_a_previous_value_that_was_compacted(is_late, monkeypatch):
+    """The value is read while the tree still has it. If it is already gone, the connection is
+    closed.
+    """
     single = Single(step_ms=ONE_STEP)
     (writer, deletes), watcher = large_values(single, 2), single.client()
     watcher.call(rq.Watch("/d", 2, True, None))

@@ -1,4 +1,4 @@
-"""The gateway: a session's order, exactly-once, moves, refusals, events before replies."""
+"""The gateway: request order, exactly-once writes, session moves, errors, and event order."""
 
 from __future__ import annotations
 
@@ -25,12 +25,11 @@ from tests.support.node.single import Peer, Single, create, get, put
 
 @pytest.fixture
 def single() -> Single:
-    """A fresh node that leads itself."""
+    """A new single-server cluster."""
     return Single()
 
 
 def test_a_read_between_writes_sees_exactly_the_writes_before_it(single: Single) -> None:
-    """Of [write 1, read, write 2, read] sent at once, the first read shows write 1."""
     client = single.client()
     client.call(create("/a"))
 
@@ -41,8 +40,7 @@ def test_a_read_between_writes_sees_exactly_the_writes_before_it(single: Single)
     assert client.reply(xids[3]).body[0] == b"2"
 
 
-def test_replies_leave_in_the_order_of_the_requests(single: Single) -> None:
-    """Whatever mix of writes, reads and errors was sent."""
+def test_replies_are_sent_in_the_order_of_the_requests(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
 
@@ -62,7 +60,6 @@ def test_replies_leave_in_the_order_of_the_requests(single: Single) -> None:
 
 
 def test_a_write_is_not_answered_before_it_is_durable(single: Single) -> None:
-    """With the disk standing still nothing is acknowledged, and everything is afterwards."""
     client = single.client()
     single.hands.disk_works = False
     (xid,) = client.send(create("/a"))
@@ -75,8 +72,7 @@ def test_a_write_is_not_answered_before_it_is_durable(single: Single) -> None:
     assert client.reply(xid).code == 0
 
 
-def test_a_pipeline_of_writes_is_one_socket_write(single: Single) -> None:
-    """Replies of one batch leave together."""
+def test_replies_to_pipelined_writes_are_sent_in_one_socket_write(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     before = client.link.writes
@@ -87,8 +83,7 @@ def test_a_pipeline_of_writes_is_one_socket_write(single: Single) -> None:
     assert client.link.writes == before + 1
 
 
-def test_a_resent_write_after_reattach_answers_its_first_result(single: Single) -> None:
-    """The same seq on a new connection applies nothing and repeats the reply."""
+def test_a_write_resent_after_reconnecting_returns_its_original_result(single: Single) -> None:
     first = single.client()
     opened = first.link.received[0]
     first.call(create("/a"))
@@ -107,8 +102,9 @@ def test_a_resent_write_after_reattach_answers_its_first_result(single: Single) 
     assert second.call(get("/a")).body[1] == again.body[0], "one version, not two"
 
 
-def test_the_resent_failure_is_the_first_failure(single: Single) -> None:
-    """A refused write keeps its refusal, though it would succeed now."""
+def test_a_resent_write_returns_its_original_error_even_if_it_would_now_succeed(
+    single: Single,
+) -> None:
     first = single.client()
     opened = first.link.received[0]
     assert first.call(put("/later", b"")).code == NoNodeError.code
@@ -123,8 +119,7 @@ def test_the_resent_failure_is_the_first_failure(single: Single) -> None:
     assert second.reply(60).code == NoNodeError.code
 
 
-def test_a_gap_is_refused_and_consumes_nothing(single: Single) -> None:
-    """Seq 3 after 1 is refused; 2 is then taken."""
+def test_a_sequence_gap_is_rejected_and_consumes_no_sequence_number(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     client.send_raw(20, put("/a", b"x"), 3)
@@ -138,7 +133,9 @@ def test_a_gap_is_refused_and_consumes_nothing(single: Single) -> None:
 
 
 def test_a_close_that_overtook_a_write_is_sent_again(single: Single) -> None:
-    """Others' writes are applied meanwhile, so that nobody notices that nothing moves."""
+    """Another client keeps writing, so the server's general check for stalled commands does not
+    trigger the resend.
+    """
     client, other = single.client(), single.client()
     client.call(create("/a"))
     written, closed = client.send(put("/a", b"x"), rq.Close())
@@ -151,8 +148,9 @@ def test_a_close_that_overtook_a_write_is_sent_again(single: Single) -> None:
     assert client.reply(closed).code == 0
 
 
-def test_too_many_writes_in_flight_are_refused_until_sent_again(single: Single) -> None:
-    """The 257th is Overloaded, what follows it is out of sequence, and both can come again."""
+def test_a_write_over_the_in_flight_limit_gets_overloaded_and_can_be_retried(
+    single: Single,
+) -> None:
     client = single.client()
     client.call(create("/a"))
     single.hands.disk_works = False
@@ -170,8 +168,7 @@ def test_too_many_writes_in_flight_are_refused_until_sent_again(single: Single) 
     assert client.reply(again).code == 0
 
 
-def test_a_session_attached_again_ends_its_old_connection(single: Single) -> None:
-    """The old connection hears *moved* and is closed; its writes have no effect any more."""
+def test_reattaching_a_session_closes_its_old_connection_with_a_notice(single: Single) -> None:
     old = single.client()
     opened = old.link.received[0]
 
@@ -184,8 +181,9 @@ def test_a_session_attached_again_ends_its_old_connection(single: Single) -> Non
     assert isinstance(old.link.received[-1], NoticePush)
 
 
-def test_a_wrong_secret_attaches_nothing(single: Single) -> None:
-    """And leaves the session where it is."""
+def test_connect_with_a_wrong_secret_fails_and_leaves_the_old_connection_open(
+    single: Single,
+) -> None:
     old = single.client()
     opened = old.link.received[0]
 
@@ -196,16 +194,14 @@ def test_a_wrong_secret_attaches_nothing(single: Single) -> None:
     assert not old.link.is_closed
 
 
-def test_a_second_connect_leaves_the_session_as_it_is(single: Single) -> None:
-    """Refused, on a connection that goes on writing."""
+def test_a_second_connect_is_rejected_and_the_connection_stays_usable(single: Single) -> None:
     client = single.client()
 
     assert client.connect().code == BadArgumentsError.code
     assert client.call(create("/a")).code == 0
 
 
-def test_closing_deletes_the_ephemerals_and_then_the_connection(single: Single) -> None:
-    """One entry; the reply comes before the end of the stream."""
+def test_closing_a_session_deletes_its_ephemerals_and_closes_the_connection(single: Single) -> None:
     owner, other = single.client(), single.client()
     owner.call(rq.Create("/e", b"", create("/e").acl, 1, 0))
     assert other.call(get("/e")).code == 0
@@ -217,8 +213,7 @@ def test_closing_deletes_the_ephemerals_and_then_the_connection(single: Single) 
     assert other.call(get("/e")).code == NoNodeError.code
 
 
-def test_a_silent_session_expires_and_a_heartbeat_prevents_it(single: Single) -> None:
-    """Timeout and grace after the last contact, not earlier; its client hears why."""
+def test_a_session_expires_unless_it_sends_heartbeats(single: Single) -> None:
     quiet, alive = Peer(single), Peer(single)
     quiet.connect(timeout_ms=2_000)
     alive.connect(timeout_ms=2_000)
@@ -236,7 +231,6 @@ def test_a_silent_session_expires_and_a_heartbeat_prevents_it(single: Single) ->
 
 
 def test_an_expired_session_cannot_be_attached(single: Single) -> None:
-    """It has ended for good."""
     client = Peer(single)
     opened = client.connect(timeout_ms=1_000)
     single.node.gateway.lost(client.conn)
@@ -247,8 +241,7 @@ def test_an_expired_session_cannot_be_attached(single: Single) -> None:
     assert again.code == SessionExpiredError.code
 
 
-def test_an_event_leaves_before_the_reply_that_shows_the_change(single: Single) -> None:
-    """Also before the reply of the writer's own write."""
+def test_a_watch_event_precedes_the_reply_to_the_write_that_triggered_it(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     client.call(get("/a", watch=True))
@@ -262,7 +255,6 @@ def test_an_event_leaves_before_the_reply_that_shows_the_change(single: Single) 
 
 
 def test_events_and_replies_of_one_batch_are_merged_by_revision(single: Single) -> None:
-    """Reply 1, event 2, reply 2 when only the second write is watched."""
     client = single.client()
     client.call(create("/a"))
     client.call(create("/b"))
@@ -276,8 +268,7 @@ def test_events_and_replies_of_one_batch_are_merged_by_revision(single: Single) 
     assert first.revision < event.revision == second.revision
 
 
-def test_a_stream_resumes_after_the_last_revision_it_saw(single: Single) -> None:
-    """What happened meanwhile is replayed, once, in order."""
+def test_a_resumed_stream_replays_missed_changes_once_and_in_order(single: Single) -> None:
     writer, reader = single.client(), single.client()
     writer.call(create("/a"))
     opened = reader.call(rq.Watch("/", 2, True, None))
@@ -294,8 +285,8 @@ def test_a_stream_resumes_after_the_last_revision_it_saw(single: Single) -> None
     assert all(push.revision > seen for push in pushes)
 
 
-def test_a_resume_token_of_another_history_is_compacted(single: Single) -> None:
-    """After a restore nothing can be resumed; the client lists afresh."""
+def test_resuming_a_watch_with_another_history_id_fails_with_compacted(single: Single) -> None:
+    """A restore changes the history id, and the client must then list the znodes again."""
     client = single.client()
 
     refused = client.call(rq.Watch("/", 2, True, (12345, 1)))
@@ -303,8 +294,7 @@ def test_a_resume_token_of_another_history_is_compacted(single: Single) -> None:
     assert refused.code == CompactedError.code
 
 
-def test_list_and_watch_misses_nothing_and_repeats_nothing(single: Single) -> None:
-    """The listing is the tree at its revision; every later change is an event."""
+def test_list_watch_reports_each_znode_once_in_the_listing_or_as_an_event(single: Single) -> None:
     writer, watcher = single.client(), single.client()
     writer.call(create("/d"))
     writer.call(create("/d/1"))
@@ -317,8 +307,7 @@ def test_list_and_watch_misses_nothing_and_repeats_nothing(single: Single) -> No
     assert pushes[0].revision > listed.revision
 
 
-def test_before_a_session_only_stale_reads_and_admin_are_served(single: Single) -> None:
-    """And the refusal says what to do."""
+def test_without_a_session_only_stale_reads_and_admin_calls_are_served(single: Single) -> None:
     stranger = Peer(single)
 
     assert stranger.call(get("/", level=2)).code == 0
@@ -328,8 +317,7 @@ def test_before_a_session_only_stale_reads_and_admin_are_served(single: Single) 
     assert "connect" in refused.body[0]
 
 
-def test_pages_come_from_the_tree_of_the_first_page(single: Single) -> None:
-    """Children created or deleted between two pages change nothing."""
+def test_later_pages_of_a_listing_use_the_revision_of_the_first_page(single: Single) -> None:
     client = single.client()
     client.call(create("/d"))
     for name in "abcdef":
@@ -344,8 +332,7 @@ def test_pages_come_from_the_tree_of_the_first_page(single: Single) -> None:
     assert second.body[2] is False
 
 
-def test_a_client_that_asks_too_much_at_once_is_not_read(single: Single) -> None:
-    """Reading stops above the bound and goes on when the backlog has halved."""
+def test_a_connection_is_paused_while_it_has_too_many_pending_requests(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     single.hands.disk_works = False
@@ -358,8 +345,7 @@ def test_a_client_that_asks_too_much_at_once_is_not_read(single: Single) -> None
     assert not client.link.is_paused
 
 
-def test_a_transaction_answers_each_operation(single: Single) -> None:
-    """All or nothing: a failed check leaves nothing behind, and tells which one failed."""
+def test_a_transaction_is_atomic_and_returns_a_result_per_operation(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
 
@@ -372,8 +358,7 @@ def test_a_transaction_answers_each_operation(single: Single) -> None:
     assert len(done.body) == 2
 
 
-def test_draining_tells_every_client_to_go_elsewhere(single: Single) -> None:
-    """A notice, then the end of the stream; the sessions stay open."""
+def test_drain_closes_a_connection_with_a_notice_and_keeps_its_session(single: Single) -> None:
     client = single.client()
     session = client.conn.session
 
@@ -401,10 +386,9 @@ def test_draining_tells_every_client_to_go_elsewhere(single: Single) -> None:
         (999, {}),
     ],
 )
-def test_bad_admin_arguments_are_refused_and_harm_nobody(
+def test_invalid_admin_arguments_get_an_error_and_do_not_crash_the_server(
     single: Single, op: int, arguments: dict[str, object]
 ) -> None:
-    """Without a session, with any value: an error reply, and the node goes on."""
     stranger = Peer(single)
 
     single.node.admin.call(stranger.conn, 5, rq.Admin(op, arguments))
@@ -414,8 +398,8 @@ def test_bad_admin_arguments_are_refused_and_harm_nobody(
     assert single.fatal is None
 
 
-def test_the_second_page_of_a_listing_outlives_its_node(single: Single) -> None:
-    """Deleting the node between two pages, next to a node with an ACL, ends nothing."""
+def test_a_listing_continues_after_its_znode_is_deleted_between_pages(single: Single) -> None:
+    """The ACL of an unrelated znode that is read between the pages must not affect the listing."""
     client = single.client()
     secret = rq.Create("/secret", b"", (Acl(31, "digest", "x:y"),), 0, 0)
     for request in (create("/d"), create("/d/a"), create("/d/b"), secret):
@@ -430,8 +414,9 @@ def test_the_second_page_of_a_listing_outlives_its_node(single: Single) -> None:
     assert second.body[0] == ["b"]
 
 
-def test_the_watch_limit_is_an_error_reply(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One watch too many refuses the request and leaves the node alone."""
+def test_a_watch_over_the_limit_fails_with_limit_error(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(single.node.registry, "_watches_max", 1)
     client = single.client()
     client.call(create("/a"))
@@ -441,8 +426,7 @@ def test_the_watch_limit_is_an_error_reply(single: Single, monkeypatch: pytest.M
     assert client.call(get("/b", watch=True)).code == LimitError.code
 
 
-def test_a_node_without_read_permission_tells_nobody_its_stat(single: Single) -> None:
-    """Exists checks READ like get."""
+def test_exists_requires_read_permission(single: Single) -> None:
     client = single.client()
     client.call(rq.Create("/secret", b"", (Acl(31, "digest", "x:y"),), 0, 0))
 
@@ -454,8 +438,7 @@ def test_a_heartbeat_without_a_session_is_refused(single: Single) -> None:
     assert Peer(single).call(rq.Ping()).code == NotReadyError.code
 
 
-def test_a_stream_far_behind_catches_up_in_slices_before_anything_newer(single: Single) -> None:
-    """A read sent behind the watch is answered when the stream has told all that it shows."""
+def test_a_read_after_a_resumed_watch_is_answered_only_after_the_replay(single: Single) -> None:
     writer = single.client()
     writer.call(create("/a"))
     opened = writer.call(rq.Watch("/zzz", 1, False, None))
@@ -479,8 +462,7 @@ def test_a_stream_far_behind_catches_up_in_slices_before_anything_newer(single: 
     assert late.link.received[-1].changes[0].data == b"live"
 
 
-def test_a_congested_socket_is_served_when_it_has_drained(single: Single) -> None:
-    """Neither reads nor writes are lost, and their order stays."""
+def test_requests_on_a_congested_socket_are_served_in_order_after_it_drains(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     single.node.gateway.congested(client.conn)
@@ -495,8 +477,7 @@ def test_a_congested_socket_is_served_when_it_has_drained(single: Single) -> Non
     assert client.reply(xids[1]).body[0] == b"1"
 
 
-def test_what_may_not_be_read_is_neither_listed_nor_told(single: Single) -> None:
-    """READ is asked of each node, in a listing and at the delivery of each event."""
+def test_list_watch_omits_unreadable_znodes_from_its_listing_and_events(single: Single) -> None:
     client, watcher = single.client(), single.client()
     hidden = (Acl(31, "digest", "x:y"),)
     client.call(create("/d"))
@@ -513,8 +494,9 @@ def test_what_may_not_be_read_is_neither_listed_nor_told(single: Single) -> None
 
 
 @pytest.mark.uncompiled
-def test_bytes_in_flight_are_bounded(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Past the bound writes are refused, and taken again once the others are applied."""
+def test_a_write_over_the_limit_on_bytes_in_flight_gets_overloaded_and_can_be_retried(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_BYTES_IN_FLIGHT_MAX", 1_000)
     client = single.client()
     client.call(create("/a"))
@@ -531,8 +513,8 @@ def test_bytes_in_flight_are_bounded(single: Single, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-def test_a_thousand_resumed_streams_at_once(single: Single) -> None:
-    """One that has caught up lets the next be served, without any depth of calls."""
+def test_a_thousand_pipelined_watch_resumptions_succeed(single: Single) -> None:
+    """Each finished replay starts the next request, which must not happen by recursion."""
     client = single.client()
     revision = client.call(create("/a")).revision
     history_id = single.store.machine.history_id
@@ -545,10 +527,9 @@ def test_a_thousand_resumed_streams_at_once(single: Single) -> None:
     assert all(client.reply(xid).code == 0 for xid in xids)
 
 
-def test_nothing_that_shows_the_tree_overtakes_a_stream_that_catches_up(
+def test_a_history_reply_does_not_overtake_the_replay_of_a_stream(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node's history is told behind what the stream has to tell of it."""
     monkeypatch.setattr("coord.node.gateway.watches.history_cache.REPLAY_CHANGES", 2)
     client, watcher = single.client(), single.client()
     seen = newest = client.call(create("/a")).revision
@@ -567,11 +548,12 @@ def test_nothing_that_shows_the_tree_overtakes_a_stream_that_catches_up(
 
 
 @pytest.mark.uncompiled
-def test_a_stream_that_missed_large_values_is_told_in_small_slices(
+def test_large_values_are_replayed_to_a_stream_in_small_slices(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All at once they would fill the connection's outbox, and it would be dropped: again and
-    again."""
+    """Sent all at once, they would overflow the connection's outbox and disconnect the client on
+    every attempt.
+    """
     monkeypatch.setattr("coord.node.gateway.watches.history_cache.REPLAY_BYTES", 1_000)
     client, watcher = single.client(), single.client()
     seen = client.call(create("/a")).revision

@@ -15,7 +15,7 @@ from tests.support.node.stepping import ONE_STEP, iterate
 
 
 @pytest.mark.uncompiled
-def test_a_step_reads_one_record_of_a_large_entry(monkeypatch):
+def test_history_reads_one_record_of_a_large_transaction_per_step(monkeypatch):
     """No change is lost between pages."""
     single, paths = Single(step_ms=ONE_STEP), [f"/{n}" for n in range(200)]
     peer = single.client()
@@ -55,7 +55,7 @@ def repeated_sets():
 
 @pytest.mark.uncompiled
 def test_many_changes_in_one_revision_are_read_in_steps(monkeypatch):
-    """They still come on one page, in order, also beside other writes."""
+    """The changes are still returned on one page and in order, even with concurrent writes."""
     monkeypatch.setattr("coord.store.tables.journal.SPILL_BYTES", 100_000)
     single, peer, _ = repeated_sets()
     other, counts, describe = single.client(), [0], history._describe
@@ -99,8 +99,8 @@ def test_a_page_that_is_encoded_in_steps_can_hold_the_largest_value():
 
 
 @pytest.mark.slow
-def test_the_identities_of_writers_count_toward_a_page():
-    """A writer can have 256, of 500 bytes each."""
+def test_the_identities_of_writers_count_toward_the_page_size():
+    """A writer can have 256 identities of 500 bytes each."""
     single = Single(step_ms=ONE_STEP)
     peer = single.client()
     for number in range(200):

@@ -1,4 +1,4 @@
-"""Proving identities, resolving ACLs, and hiding what must not be read."""
+"""Authentication, ACL validation and expansion, and redaction of password hashes."""
 
 from __future__ import annotations
 
@@ -20,24 +20,23 @@ from coord.node.gateway.auth.identity import (
 )
 
 BOB = ("digest", "bob:fyVmFCwVbTJYrznoSu1koqYEYF0=")
-"""As ``echo -n bob:secret | openssl dgst -sha1 -binary | base64`` says it."""
+"""The hash is the output of ``echo -n bob:secret | openssl dgst -sha1 -binary | base64``."""
 
 
 def resolve_acl(acl, identities, *, is_zookeeper=False):
-    """In one step."""
+    """Run resolve_acl_in_steps to completion."""
     return to_end(resolve_acl_in_steps(acl, identities, is_zookeeper=is_zookeeper))
 
 
-def test_a_password_proves_the_digest_of_itself() -> None:
-    """ZooKeeper's form, so that ACLs can be moved over."""
+def test_digest_authentication_yields_the_same_identity_as_zookeeper() -> None:
+    """This keeps migrated ACLs valid."""
     assert digest_of("super:test") == "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
     assert prove("digest", b"bob:secret", "") == (BOB,)
     assert prove("digest", b"bob:a:b", "")[0][1] == digest_of("bob:a:b")
     assert prove("digest", b"nobody", "")[0][1].startswith("nobody:")
 
 
-def test_the_super_user_is_whoever_has_the_configured_digest() -> None:
-    """Without a configured digest nobody is, not even one with an empty name."""
+def test_only_the_configured_digest_authenticates_as_superuser() -> None:
     configured = digest_of("super:test")
 
     assert prove("digest", b"super:test", configured) == (SUPER, ("digest", configured))
@@ -46,27 +45,27 @@ def test_the_super_user_is_whoever_has_the_configured_digest() -> None:
 
 
 @pytest.mark.parametrize("scheme", ["world", "auth", "super", "sasl", "x509", "", "Digest"])
-def test_unknown_schemes_prove_nothing(scheme: str) -> None:
-    """Answered with an error that names the scheme to use."""
+def test_an_unsupported_scheme_fails_with_advice_to_use_digest(scheme: str) -> None:
     with pytest.raises(AuthFailedError, match="use digest"):
         prove(scheme, b"a:b", "")
 
 
-def test_an_address_is_proven_by_connecting() -> None:
-    """So that asking for it is no error, whatever is sent with it."""
+def test_ip_authentication_succeeds_but_adds_no_identity() -> None:
+    """A connection already has the identity of its address."""
     assert prove("ip", b"10.0.0.1", "") == ()
 
 
-def test_a_user_name_is_bounded() -> None:
-    """It is stored with every write; the password may be as long as a frame allows."""
+def test_the_length_of_a_user_name_is_limited() -> None:
+    """The name is stored with every write. The password may be as long as a frame allows."""
     assert prove("digest", b"u" * USER_BYTES_MAX + b":" + b"p" * 10_000, "")
     with pytest.raises(AuthFailedError, match="longer than"):
         prove("digest", b"u" * (USER_BYTES_MAX + 1) + b":p", "")
 
 
 @given(st.binary(max_size=64))
-def test_any_bytes_may_come_as_a_credential(credential: bytes) -> None:
-    """They prove one digest identity, which an ACL can name."""
+def test_any_credential_yields_one_digest_identity_that_is_valid_in_an_acl(
+    credential: bytes,
+) -> None:
     ((scheme, name),) = prove("digest", credential, "")
 
     assert scheme == "digest"
@@ -95,8 +94,8 @@ def test_any_bytes_may_come_as_a_credential(credential: bytes) -> None:
         ("", "", False),
     ],
 )
-def test_what_an_entry_may_name(scheme: str, name: str, is_valid: bool) -> None:
-    """ZooKeeper's rules by scheme; one bad entry makes the ACL invalid."""
+def test_acl_identities_are_validated_by_scheme(scheme: str, name: str, is_valid: bool) -> None:
+    """The rules are ZooKeeper's. One invalid entry makes the whole ACL invalid."""
     acl = (Acl(READ, "world", "anyone"), Acl(WRITE, scheme, name))
     found = resolve_acl(acl, ())
 
@@ -105,8 +104,7 @@ def test_what_an_entry_may_name(scheme: str, name: str, is_valid: bool) -> None:
         assert "is not a valid ACL identity" in found
 
 
-def test_auth_stands_for_everything_proven_but_addresses_and_super() -> None:
-    """With its permissions, in its place, without doubles."""
+def test_an_auth_entry_expands_to_the_clients_identities_except_ip_and_super() -> None:
     ann = ("digest", "ann:x")
     who = (SUPER, BOB, ("ip", "10.0.0.1"), ann)
     acl = (Acl(ALL, "auth", ""), Acl(READ, "world", "anyone"), Acl(ALL, *ann))
@@ -119,13 +117,14 @@ def test_auth_stands_for_everything_proven_but_addresses_and_super() -> None:
 
 
 @pytest.mark.parametrize("who", [(), (("ip", "10.0.0.1"),), (SUPER,)])
-def test_auth_of_nobody_is_invalid(who: tuple[tuple[str, str], ...]) -> None:
-    """An address is not an identity of this kind."""
+def test_an_auth_entry_is_invalid_without_an_authenticated_identity(
+    who: tuple[tuple[str, str], ...],
+) -> None:
+    """The ip and super identities do not count."""
     assert "requires an authenticated" in resolve_acl((Acl(ALL, "auth", ""),), who)
 
 
-def test_doubles_go_and_order_stays() -> None:
-    """As the tree stores it; the usual ACL is passed on as it is."""
+def test_resolve_acl_removes_duplicates_and_keeps_the_order() -> None:
     one, two = Acl(READ, *BOB), Acl(WRITE, *BOB)
 
     assert resolve_acl((two, one, two, one), ()) == (two, one)
@@ -133,8 +132,8 @@ def test_doubles_go_and_order_stays() -> None:
     assert isinstance(resolve_acl((), ()), str)
 
 
-def test_zookeeper_keeps_what_auth_repeats() -> None:
-    """It removes duplicates before it expands ``auth``."""
+def test_duplicates_from_expanding_auth_are_kept_for_zookeeper_clients() -> None:
+    """ZooKeeper removes duplicates before it expands ``auth``."""
     bob = Acl(READ, *BOB)
     acl = (Acl(READ, "auth", ""), bob, bob)
 
@@ -142,8 +141,8 @@ def test_zookeeper_keeps_what_auth_repeats() -> None:
     assert resolve_acl(acl, (BOB,), is_zookeeper=True) == (bob, bob)
 
 
-def test_what_auth_stands_for_counts() -> None:
-    """A few bytes for each permission and the names of many users make an ACL of many."""
+def test_expanded_auth_entries_count_towards_the_acl_size_limit() -> None:
+    """A short request from a client with many identities can expand to a very large ACL."""
     who = [("digest", f"user{number}:hash") for number in range(ACL_ENTRIES_MAX // 16)]
     acl = tuple(Acl(perms, "auth", "") for perms in range(1, 18))
 
@@ -151,8 +150,7 @@ def test_what_auth_stands_for_counts() -> None:
     assert f"at most {ACL_ENTRIES_MAX} entries" in resolve_acl(acl, who)
 
 
-def test_hashes_are_hidden() -> None:
-    """From readers of an ACL without ADMIN, and from WhoAmI."""
+def test_password_hashes_are_removed_from_redacted_acls_and_user_names() -> None:
     acl = (Acl(ALL, *BOB), Acl(READ, "ip", "::1"), Acl(READ, "world", "anyone"))
 
     assert redacted(acl) == (Acl(ALL, "digest", "bob:x"), *acl[1:])

@@ -29,7 +29,7 @@ class Server:
         return [it.name for it in found if it.due_ms < self.now_ms]
 
 
-def test_an_earlier_expiry_hides_no_more_urgent_certificate():
+def test_certificates_are_reported_by_urgency_not_by_earliest_expiry():
     server = Server()
     server.connect("fresh", 20 * HOUR, DAY)
     server.connect("about to be renewed", DAY // 20, DAY)
@@ -38,7 +38,7 @@ def test_an_earlier_expiry_hides_no_more_urgent_certificate():
     assert server.due() == ["old", "late"]
 
 
-def test_a_connection_may_outlive_only_a_short_lived_certificate_unreported():
+def test_an_old_connection_is_reported_for_a_yearly_but_not_a_daily_certificate():
     server = Server()
     server.connect("daily", DAY, DAY)
     server.connect("yearly", 365 * DAY, 365 * DAY)
@@ -46,7 +46,8 @@ def test_a_connection_may_outlive_only_a_short_lived_certificate_unreported():
     assert server.due(360 * DAY) == ["yearly"]
 
 
-def test_a_connection_that_outlasts_a_quarterly_certificate_is_not_critical_and_hides_nothing():
+def test_an_expired_quarterly_certificate_of_an_open_connection_is_not_critical():
+    """It is reported, but after a long-lived certificate that is about to expire."""
     server = Server()
     server.connect("quarterly", 90 * DAY, 90 * DAY)
     server.connect("old", 101 * DAY, 730 * DAY)
@@ -55,7 +56,7 @@ def test_a_connection_that_outlasts_a_quarterly_certificate_is_not_critical_and_
     assert [it.name for it in found if it.critical_ms < server.now_ms] == ["old"]
 
 
-def test_a_brief_client_is_reported_for_a_while():
+def test_a_certificate_is_still_reported_for_a_while_after_its_client_disconnects():
     server = Server()
     server.connect("job", DAY, 730 * DAY)
     server.in_use.release("job")
@@ -63,7 +64,7 @@ def test_a_brief_client_is_reported_for_a_while():
     assert server.due(HOUR) == []
 
 
-def test_a_short_lived_token_is_reported_until_it_has_a_successor():
+def test_a_short_lived_token_is_reported_until_a_newer_token_is_issued():
     server = Server()
     server.in_use.add_login(server.token("a", DAY), "connection")
     assert server.due(12 * HOUR) == []
@@ -72,7 +73,7 @@ def test_a_short_lived_token_is_reported_until_it_has_a_successor():
     assert server.due() == []
 
 
-def test_a_token_is_reported_until_its_clients_change_or_it_is_revoked():
+def test_a_token_is_reported_until_its_clients_switch_tokens_or_it_is_revoked():
     server = Server()
     old = server.token("a", 30 * DAY)
     server.in_use.add_login(old, "connection")

@@ -26,8 +26,8 @@ def wait_proposed(peer):
         peer.single.hands.soon.popleft()()
 
 
-def test_a_small_write_passes_the_parts_of_a_large_one():
-    """All parts entered the log at once, and every other write waited for them."""
+def test_a_small_write_overtakes_a_large_write_that_is_sent_in_parts():
+    """If all parts entered the log at once, every other write would wait for them."""
     single = Single(feature_level=2)
     large, small = roomy_client(single), single.client()
     start = small.call(create("/a")).revision
@@ -44,8 +44,10 @@ def test_a_small_write_passes_the_parts_of_a_large_one():
     assert single.node.forwarder.resends == 0
 
 
-def test_a_burst_of_writes_follows_a_write_in_parts():
-    """Its first writes are exempt from the window, and the others wait for it."""
+def test_a_burst_of_small_writes_completes_in_order_during_a_large_write():
+    """The first writes of the burst are exempt from the write window, and the others wait
+    for it.
+    """
     single = Single(feature_level=2)
     large, small = roomy_client(single), single.client()
     small.call(create("/a"))
@@ -62,7 +64,7 @@ def test_a_burst_of_writes_follows_a_write_in_parts():
 
 
 def test_a_write_is_applied_once_if_its_connection_ends_between_two_parts():
-    """The remaining parts leave at once."""
+    """The remaining parts are sent immediately."""
     single = Single(feature_level=2)
     large = roomy_client(single)
     start = large.ok(zk.create("/a")).zxid
@@ -77,8 +79,10 @@ def test_a_write_is_applied_once_if_its_connection_ends_between_two_parts():
     assert (data, Stat.unpack(stat).version) == (VALUE, 1)
 
 
-def test_the_largest_value_does_not_get_small_writes_refused():
-    """It reached the limit on bytes in flight alone, so other clients backed off for seconds."""
+def test_a_write_of_the_largest_value_does_not_cause_small_writes_to_be_rejected():
+    """If that value alone reached the limit on bytes in flight, other clients would back off for
+    seconds.
+    """
     single = Single(feature_level=2)
     large, small = roomy_client(single), single.client()
     large.send(zk.put("/missing", bytes(VALUE_BYTES_MAX)))
@@ -88,7 +92,6 @@ def test_the_largest_value_does_not_get_small_writes_refused():
 
 
 def test_lost_parts_are_sent_again():
-    """The remaining parts follow them."""
     single = Single(feature_level=2)
     peer = roomy_client(single)
     peer.ok(zk.create("/a"))
@@ -104,8 +107,8 @@ def test_lost_parts_are_sent_again():
 
 
 @pytest.mark.parametrize("is_proposed", [False, True])
-def test_a_client_may_hang_up_behind_a_large_write_and_a_close(is_proposed):
-    """Both take effect, so its ephemeral znodes do not wait for the session to expire."""
+def test_a_large_write_and_a_close_take_effect_after_the_client_disconnects(is_proposed):
+    """Otherwise the client's ephemeral znodes would remain until the session expires."""
     single = Single(feature_level=2)
     peer = roomy_client(single)
     peer.ok(zk.create("/a"))
@@ -122,7 +125,7 @@ def test_a_client_may_hang_up_behind_a_large_write_and_a_close(is_proposed):
 
 
 def test_a_snapshot_on_request_flushes_in_steps(monkeypatch):
-    """It holds every write that was applied before the request."""
+    """The snapshot contains every write that was applied before the request."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = single.client()
     write(peer, *(create(f"/{n}", bytes(500)) for n in range(1_000)))
@@ -139,7 +142,7 @@ def test_a_snapshot_on_request_flushes_in_steps(monkeypatch):
 
 
 def test_a_long_transaction_is_decoded_in_steps():
-    """A truncated one is corruption, not a shorter transaction."""
+    """A truncated payload raises CorruptionError instead of decoding as a shorter transaction."""
     count = 6_001
     request = rq.Multi(tuple(create(f"/{n}", b"abc") for n in range(count)))
     payload = commands.STAMP.pack(1, 2) + commands.encode_write(request, 7, 1, 2, 1, None)
@@ -153,8 +156,8 @@ def test_a_long_transaction_is_decoded_in_steps():
         list(long_commands.decode_in_steps(payload[:-5]))
 
 
-def test_a_log_that_announces_a_quota_count_still_applies():
-    """Version 0.2.0 wrote entry 320 ahead of a quota. It changes no record."""
+def test_the_obsolete_quota_count_command_is_applied_as_a_no_op():
+    """Version 0.2.0 wrote command 320 to the log before it created a quota."""
     single = Single(feature_level=2)
     peer, machine = single.client(), single.store.machine
     write(peer, create("/d", b"abc"), create("/zookeeper/quota/d"))
@@ -173,7 +176,7 @@ def test_a_log_that_announces_a_quota_count_still_applies():
 
 @pytest.mark.parametrize("is_close", [False, True])
 def test_a_result_does_not_wait_for_a_later_long_command(is_close):
-    """Both were applied in one batch, whose results are published together."""
+    """The results of a batch are published together, so the long command needs a separate batch."""
     single = Single(feature_level=2)
     small, large = single.client(), zk.zoo(single)
     large.ok(zk.multi(*(zk.create(f"/{n}", flags=1) for n in range(600))))

@@ -16,8 +16,12 @@ TIMEOUT_MS = 10_000
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_lasting", [False, True], ids=["brief", "lasting"])
-def test_a_held_connection_does_not_renew_its_own_session(monkeypatch, is_lasting):
-    """The unread socket counted as a heartbeat, so a dead client's session outlasted the delay."""
+def test_a_connection_paused_by_late_confirmations_does_not_keep_its_session_alive(
+    monkeypatch, is_lasting
+):
+    """If the unread socket counted as a heartbeat, a dead client's session would not expire while
+    the delay lasts.
+    """
     trio = Trio()
     peer, send = ZooPeer(trio.follower), trio.leader.send
     session = peer.connect(timeout_ms=TIMEOUT_MS).session

@@ -39,8 +39,8 @@ def reviewed(world, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("password", "code"), [(ANN, 0), (b"ann:outdated", FAILED)])
-def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
-    """A restarted server answered all of them in the step that ended the hash."""
+def test_logins_that_wait_for_the_same_password_hash_are_answered_in_slices(world, password, code):
+    """Otherwise a restarted server would answer all of them in one step when the hash is ready."""
     single = world.single
     peers = [Peer(single) for _ in range(1_000)]
     for peer in peers:
@@ -54,8 +54,7 @@ def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
 
 
 @pytest.mark.uncompiled
-def test_a_change_reviews_only_the_connections_that_depend_on_it(world, reviewed):
-    """Every change reviewed every logged-in connection."""
+def test_an_account_change_rechecks_only_the_affected_connections(world, reviewed):
     single, other = world.single, change(world.root, "create_token", name="ann")
     _crowd(single, world.token)
     peer = logged_in(single, other)
@@ -70,8 +69,10 @@ def test_a_change_reviews_only_the_connections_that_depend_on_it(world, reviewed
 
 
 @pytest.mark.uncompiled
-def test_a_crowd_gains_a_grant_in_steps_and_no_read_sees_the_old_ones(world, reviewed):
-    """The last connection reads as soon as the change is acknowledged, before its own step."""
+def test_a_new_grant_reaches_many_connections_in_steps_and_no_read_uses_old_grants(world, reviewed):
+    """The last connection reads as soon as the change is acknowledged, before the step that updates
+    it.
+    """
     single, peers = world.single, _crowd(world.single, world.token)
     assert peers[-1].call(get("/other")).code == DENIED
     (xid,) = world.root.send(request("grant", role="app", access="read", path="/other"))
@@ -90,8 +91,10 @@ def test_a_crowd_gains_a_grant_in_steps_and_no_read_sees_the_old_ones(world, rev
     ("action", "arguments"),
     [("delete_user", {"name": "ann"}), ("revoke", {"role": "app", "path": "/t/app"})],
 )
-def test_a_revoked_crowd_is_closed_in_steps_and_hears_no_later_change(world, action, arguments):
-    """A change in the same batch as the revocation is not sent either."""
+def test_many_revoked_connections_are_closed_in_steps_and_get_no_later_event(
+    world, action, arguments
+):
+    """This includes a write that is applied in the same batch as the revocation."""
     single, peers = world.single, _crowd(world.single, world.token)
     world.root.send(request(action, **arguments))
     while not single.node.account_admin.unapplied():
@@ -108,9 +111,12 @@ def test_a_revoked_crowd_is_closed_in_steps_and_hears_no_later_change(world, act
 
 
 @pytest.mark.parametrize("step_ms", [0, ONE_STEP])
-def test_a_revoked_administrator_in_a_crowd_has_no_rights_before_its_step(world, step_ms):
-    """Its next change waits for the review, which closes the connection.
-    HTTP handlers, which read ``identities_here`` at any time, see no old grant either."""
+def test_a_revoked_administrator_has_no_rights_while_its_connection_awaits_the_recheck(
+    world, step_ms
+):
+    """Its next account change waits for the recheck, which closes the connection. HTTP handlers,
+    which can read ``identities_here`` at any time, do not see the old grants either.
+    """
     single = world.single
     change(world.root, "update_user", name="ann", add_roles=["admin"])
     peers = _crowd(single, world.token)
@@ -132,7 +138,7 @@ def test_a_revoked_administrator_in_a_crowd_has_no_rights_before_its_step(world,
 
 
 def test_the_queued_change_of_a_revoked_administrator_is_denied(world):
-    """Without a crowd, it is checked in the step that applies the revocation."""
+    """With few connections, the recheck happens in the step that applies the revocation."""
     change(world.root, "update_user", name="ann", add_roles=["admin"])
     ann = logged_in(world.single, world.token)
     world.root.send(request("update_user", name="ann", remove_roles=["admin"]))
@@ -141,7 +147,7 @@ def test_the_queued_change_of_a_revoked_administrator_is_denied(world):
     assert "eve" not in world.single.store.machine.accounts.users
 
 
-def test_a_revoked_crowd_gets_the_replies_to_earlier_writes(world):
+def test_a_revoked_connection_gets_the_reply_to_an_earlier_write_before_it_is_closed(world):
     """The write is applied in the same batch as the revocation."""
     single, peers = world.single, _crowd(world.single, world.token)
     world.root.send(request("delete_user", name="ann"))
@@ -152,8 +158,8 @@ def test_a_revoked_crowd_gets_the_replies_to_earlier_writes(world):
     assert peers[-1].link.is_closed
 
 
-def test_a_crowd_with_an_expired_token_is_closed_in_steps(world):
-    """Those that wait for their turn are not served."""
+def test_many_connections_with_an_expired_token_are_closed_in_steps(world):
+    """Connections that are waiting to be closed get no replies."""
     single = world.single
     peers = _crowd(single, change(world.root, "create_token", name="ann", ttl_ms=5_000))
     single.hands.now_ms += 5_000
@@ -167,7 +173,9 @@ def test_a_crowd_with_an_expired_token_is_closed_in_steps(world):
 
 
 def test_a_credential_from_a_snapshot_can_be_revoked_by_the_next_entry(world):
-    """The accounts before the snapshot and after the revocation are equal."""
+    """The accounts before the snapshot and after the revocation are equal, so comparing them would
+    miss the revocation.
+    """
     single, machine = world.single, world.single.store.machine
     token = passwords.new_token(bytes(passwords.TOKEN_RANDOM_BYTES))
     key, (known,) = passwords.token_id(token.encode()), machine.accounts.tokens.values()
@@ -182,7 +190,6 @@ def test_a_credential_from_a_snapshot_can_be_revoked_by_the_next_entry(world):
 
 
 def test_tokens_are_listed_in_pages_by_user(world):
-    """Pages follow each other without a gap, and show a token that was created in between."""
     change(world.root, "add_user", name="bob")
     for name in ("ann", "bob") * 60:
         change(world.root, "create_token", name=name)
@@ -207,7 +214,7 @@ def _tokens(user, count):
 
 @pytest.fixture
 def made(world, monkeypatch):
-    """The user ann has 5,000 more tokens. Lists the edits that are made from now on."""
+    """Give the user ann 5,000 more tokens, and return a list of the edits made from now on."""
     machine, seen = world.single.store.machine, []
     machine.accounts = machine.accounts.edited(_tokens("ann", 5_000))
     world.single.hands.step_ms = ONE_STEP
@@ -215,8 +222,8 @@ def made(world, monkeypatch):
     return seen
 
 
-def test_the_edits_of_a_user_with_many_tokens_are_made_in_steps(world, made):
-    """A change that arrives in between waits for its turn."""
+def test_a_user_with_many_tokens_is_deleted_in_steps(world, made):
+    """A change that arrives meanwhile waits until the deletion is complete."""
     single = world.single
     xids = world.root.send(request("delete_user", name="ann"), request("add_user", name="ann"))
 
@@ -228,7 +235,7 @@ def test_the_edits_of_a_user_with_many_tokens_are_made_in_steps(world, made):
 
 
 def test_a_change_is_authorized_again_if_the_accounts_change_between_its_steps(world, made):
-    """Its author loses the admin role through another server."""
+    """The requesting user loses the admin role through another server."""
     single, machine = world.single, world.single.store.machine
     change(world.root, "add_user", name="bob", add_roles=["admin"])
     bob = logged_in(single, change(world.root, "create_token", name="bob"))
@@ -246,8 +253,8 @@ def test_a_change_is_authorized_again_if_the_accounts_change_between_its_steps(w
     assert "ann" in machine.accounts.users
 
 
-def test_the_last_administrator_is_found_in_steps():
-    """Only the last step's edit removes the administrator's last token."""
+def test_the_check_that_an_administrator_remains_runs_in_steps():
+    """Only the final edit removes the administrator's last token."""
     accounts = Accounts().edited([edit("user", "ann", User(("admin",))), *_tokens("ann", 2_500)])
     edits = [edit("token", key, None) for key in accounts.tokens]
     asked = account_changes.Change({})
@@ -257,8 +264,8 @@ def test_the_last_administrator_is_found_in_steps():
         list(account_changes.require_administrator(accounts, edits, asked))
 
 
-def test_a_deleted_user_stands_for_its_tokens():
-    """The revoked token of an unchanged user is still named."""
+def test_changes_since_lists_a_deleted_user_but_not_its_tokens():
+    """The revoked token of an unchanged user is still listed."""
     users = [edit("user", name, User()) for name in ("ann", "bob")]
     old = Accounts().edited([*users, *_tokens("ann", 3), *_tokens("bob", 2)])
     gone = [edit("token", key, None) for key in ("ann0", "ann1", "ann2", "bob1")]

@@ -1,4 +1,4 @@
-"""Users, roles, tokens, revocation and rate limits on one hand-driven node."""
+"""Users, roles, tokens, revocation and login rate limits on one simulated server."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ def attempt(world, credential, address="203.0.113.1:1"):
 
 
 @pytest.mark.slow
-def test_scrypt_accepts_only_the_password():
-    """With the real parameters."""
+def test_scrypt_with_the_real_parameters_accepts_only_the_right_password():
     stored = passwords.hash_password(b"right", bytes(16))
 
     assert passwords.matches(b"right", stored)
@@ -42,7 +41,9 @@ def test_scrypt_accepts_only_the_password():
 
 
 def test_roles_confine_a_user_despite_open_acls(world):
-    """A grant covers whole path segments, and paths outside it all look alike."""
+    """A grant covers whole path segments. Paths outside it give the same error whether or not they
+    exist.
+    """
     ann = logged_in(world.single, ANN)
     expected = [
         (get("/t/app/k"), 0),
@@ -71,8 +72,7 @@ def test_roles_confine_a_user_despite_open_acls(world):
     assert ann.call(get("/t/app")).body[0] == b"x"
 
 
-def test_ancestors_show_only_the_way_to_a_grant(world):
-    """Also in pages."""
+def test_listing_an_ancestor_shows_only_children_that_lead_to_a_granted_path(world):
     ann = logged_in(world.single, world.token)
 
     def names(path, after="", limit=0):
@@ -88,7 +88,7 @@ def test_ancestors_show_only_the_way_to_a_grant(world):
 @pytest.mark.uncompiled
 @pytest.mark.parametrize(("last", "code"), [(OPEN, 0), ((), DENIED)])
 def test_the_long_acl_of_an_ancestor_is_loaded_in_steps(world, monkeypatch, last, code):
-    """It still decides, and the next request waits for it."""
+    """The ACL is still enforced, and the next request waits for the load."""
     ann = logged_in(world.single, world.token)
     acl = tuple(Acl(ALL, "digest", f"{n}:x") for n in range(3_000))
     assert world.root.call(rq.SetAcl("/t", acl + last, -1)).code == 0
@@ -101,8 +101,8 @@ def test_the_long_acl_of_an_ancestor_is_loaded_in_steps(world, monkeypatch, last
     assert [ann.reply(xid).code for xid in xids] == [code, 0]
 
 
-def test_acls_apply_within_a_grant_unless_it_is_admin(world):
-    """``sasl:NAME`` names the user however it logged in."""
+def test_acls_apply_within_a_granted_subtree_unless_the_grant_is_admin(world):
+    """``sasl:NAME`` matches the user regardless of the login method."""
     ann = logged_in(world.single, world.token)
     world.root.call(rq.SetAcl("/t/app/k", (Acl(READ, "sasl", "ann"),), -1))
     world.root.call(rq.SetAcl("/other", (Acl(ALL, "sasl", "ann"),), -1))
@@ -115,8 +115,8 @@ def test_acls_apply_within_a_grant_unless_it_is_admin(world):
     assert not ann.link.is_closed, "gaining access does not disconnect"
 
 
-def test_a_certificate_has_an_identity_and_may_be_a_user(world):
-    """An unknown subject is not a login."""
+def test_a_certificate_gives_an_x509_identity_and_logs_in_the_matching_user(world):
+    """A certificate whose subject matches no user does not count as a login."""
     ann, stranger = Peer(world.single), Peer(world.single)
     world.single.node.gateway.logins.certificate(ann.conn, "CN=ann")
     world.single.node.gateway.logins.certificate(stranger.conn, "CN=ann,O=elsewhere")
@@ -149,7 +149,9 @@ def test_the_scheme_x509_needs_a_certificate_and_adds_no_identity(world):
         ("delete_user", {"name": "ann"}, None),
     ],
 )
-def test_revocation_reaches_watches_and_pending_writes(world, action, arguments, closed):
+def test_revocation_closes_affected_connections_and_stops_their_events_and_writes(
+    world, action, arguments, closed
+):
     """No event of a later entry is sent, even from the same batch, and no later write applies."""
     single, logins = world.single, world.single.node.gateway.logins
     peers = {"password": logged_in(single, ANN), "token": logged_in(single, world.token)}
@@ -174,8 +176,7 @@ def test_revocation_reaches_watches_and_pending_writes(world, action, arguments,
     assert {name for name in peers if not single.node.reader.stat(f"/t/app/{name}")} == closed
 
 
-def test_a_token_expires_on_open_connections(world):
-    """And it cannot be used again."""
+def test_an_expired_token_closes_its_connections_and_cannot_be_used_again(world):
     token = change(world.root, "create_token", name="ann", ttl_ms=1_000)
     peer = logged_in(world.single, token)
     world.single.pass_ms(2_100)
@@ -184,8 +185,7 @@ def test_a_token_expires_on_open_connections(world):
     assert attempt(world, token) == attempt(world, world.token[:-1] + "x") == FAILED
 
 
-def test_a_wrong_clock_deletes_no_token(world, monkeypatch):
-    """Creating a token used to delete all that had expired by this server's clock."""
+def test_creating_a_token_on_a_server_with_a_fast_clock_deletes_no_valid_token(world, monkeypatch):
     token = change(world.root, "create_token", name="ann", ttl_ms=3_600_000)
     listing, hands = rq.Admin(rq.ACCOUNTS, {"kind": "tokens"}), world.single.hands
     with monkeypatch.context() as patch:
@@ -198,8 +198,8 @@ def test_a_wrong_clock_deletes_no_token(world, monkeypatch):
     assert len(world.root.call(listing).body[0]) == 3
 
 
-def test_the_token_that_expired_first_makes_room_at_the_limit(world, monkeypatch):
-    """Valid tokens never do."""
+def test_at_the_limit_a_new_token_replaces_the_one_that_expired_first(world, monkeypatch):
+    """Valid tokens are never evicted."""
     monkeypatch.setattr(account_changes, "RECORDS_MAX", 3)
     later, first = (change(world.root, "create_token", name="ann", ttl_ms=it) for it in (900, 500))
     assert world.root.call(request("create_token", name="ann")).code == LimitError.code
@@ -225,7 +225,9 @@ def test_zookeeper_clients_log_in_after_the_handshake(world):
 
 
 def test_restored_watches_reveal_nothing_outside_the_grants(world):
-    """A missing znode would be reported as deleted, and an existing one would be watched."""
+    """Without the check, a missing znode would be reported as deleted, and an existing one would be
+    watched.
+    """
     peer = zk.zoo(world.single)
     peer.ok(zk.auth("digest", ANN))
     paths = ["/t/app/gone", "/other/gone"]
@@ -237,7 +239,9 @@ def test_restored_watches_reveal_nothing_outside_the_grants(world):
 
 
 def test_a_zookeeper_session_does_not_survive_without_a_login(world):
-    """A client with a revoked certificate kept its locks by reconnecting and sending pings."""
+    """Otherwise a client with a revoked certificate could keep its locks by reconnecting and
+    sending pings.
+    """
     first = zk.zoo(world.single)
     first.ok(zk.auth("digest", ANN))
     again = zk.ZooPeer(world.single)
@@ -252,7 +256,7 @@ def test_a_zookeeper_session_does_not_survive_without_a_login(world):
     assert again.conn.session not in world.single.store.machine.sessions.rows
 
 
-def test_guessing_is_limited_per_address_and_user(world):
+def test_password_guessing_is_rate_limited_per_address_and_user(world):
     """Other addresses, and tokens from the same address, are not affected."""
     codes = [attempt(world, b"ann:%d" % n) for n in range(throttle.PER_USER.burst + 1)]
 
@@ -263,8 +267,8 @@ def test_guessing_is_limited_per_address_and_user(world):
     assert attempt(world, ANN) == 0
 
 
-def test_guessing_names_spares_known_users_at_the_same_address(world):
-    """As behind a NAT."""
+def test_guessing_user_names_does_not_lock_out_a_known_user_at_the_same_address(world):
+    """Clients behind a NAT share one address."""
     assert attempt(world, ANN) == 0
     codes = [attempt(world, b"user%d:x" % n) for n in range(throttle.PER_SOURCE.burst + 1)]
 
@@ -273,7 +277,7 @@ def test_guessing_names_spares_known_users_at_the_same_address(world):
 
 
 def test_repeated_passwords_are_hashed_and_counted_once(world, hashes):
-    """Neither a reconnecting crowd nor a client with an outdated password causes a lockout."""
+    """Neither many reconnecting clients nor a client with an outdated password causes a lockout."""
     peers = [Peer(world.single) for _ in range(60)]
     for n, peer in enumerate(peers):
         peer.send(auth(ANN if n % 2 else b"ann:outdated"))
@@ -285,7 +289,7 @@ def test_repeated_passwords_are_hashed_and_counted_once(world, hashes):
 
 
 def test_hashing_is_bounded_and_fair():
-    """A late source does not wait behind another's backlog."""
+    """A new source address does not wait behind the backlog of another."""
     running, order = [], []
     queue = hashing.HashQueue(lambda work, done: running.append((work, done)))
     for source in "aaaaaab":
@@ -299,7 +303,7 @@ def test_hashing_is_bounded_and_fair():
 
 
 def test_users_manage_only_their_own_password_and_tokens(world):
-    """And only after a login by password."""
+    """A user who logged in with a token may not manage even these."""
     ann, bearer = logged_in(world.single, ANN), logged_in(world.single, world.token)
     own = (request("create_token", name="ann"), request("update_user", name="ann", password="p"))
     others = (
@@ -335,8 +339,9 @@ def test_users_manage_only_their_own_password_and_tokens(world):
         ("rename", {}, BadArgumentsError),
     ],
 )
-def test_an_invalid_change_has_no_effect(world, action, arguments, error):
-    """Nothing enters the log."""
+def test_an_invalid_account_change_is_rejected_before_it_enters_the_log(
+    world, action, arguments, error
+):
     before = world.single.store.machine.applied_index
 
     assert world.root.call(request(action, **arguments)).code == error.code
@@ -357,8 +362,7 @@ def test_a_resent_change_cannot_undo_a_later_one(world):
     assert "/other" not in single.store.machine.accounts.roles["app"]
 
 
-def test_no_reply_contains_a_secret(world):
-    """Nor a hash that is equivalent to one: log tail, history, listings and request reprs."""
+def test_admin_replies_and_request_reprs_contain_no_secrets_or_password_hashes(world):
     for credential in (ANN, world.token):
         assert logged_in(world.single, credential).call(put("/t/app", b"")).code == 0
     calls = [rq.Admin(rq.ACCOUNTS, {"kind": kind}) for kind in ("users", "roles", "tokens")]
@@ -376,16 +380,15 @@ def test_no_reply_contains_a_secret(world):
     assert "sesame" not in repr(request("add_user", password="sesame"))
 
 
-def test_changes_wait_for_feature_level_2():
-    """The error names the level and the remedy."""
+def test_account_changes_are_rejected_below_feature_level_2():
     reply = Peer(Single(feature_level=1), "127.0.0.1:1").call(request("add_role", role="r"))
 
     assert reply.code == UnimplementedError.code
     assert "level 2, but the cluster is at level 1: upgrade" in str(reply.error())
 
 
-def test_other_names_stay_digest_identities_unless_login_is_required(world):
-    """A digest connection is closed when its name becomes a user."""
+def test_a_name_without_an_account_is_a_digest_identity_unless_login_is_required(world):
+    """Its connection is closed when a user of that name is created."""
     single = Single(feature_level=2)
     bob = logged_in(single, b"bob:any")
     assert bob.call(create("/x")).code == 0
@@ -407,8 +410,10 @@ def test_other_names_stay_digest_identities_unless_login_is_required(world):
         ([], [DENIED]),
     ],
 )
-def test_a_handshake_keeps_its_order_on_a_busy_server(world, step_ms, is_late, credentials, codes):
-    """The connect overtook a postponed login, so a client with the right password was refused."""
+def test_connect_does_not_overtake_a_login_on_a_busy_server(
+    world, step_ms, is_late, credentials, codes
+):
+    """Otherwise a client with the right password would be rejected."""
     peer = Peer(world.single)
     world.single.hands.step_ms = step_ms
     if is_late:
@@ -422,8 +427,10 @@ def test_a_handshake_keeps_its_order_on_a_busy_server(world, step_ms, is_late, c
 
 
 @pytest.mark.parametrize(("login", "code"), [(b"root:toor", 0), (ANN, DENIED)])
-def test_an_admin_call_waits_for_a_login_behind_a_write(world, login, code):
-    """Admin calls overtake writes. They also overtook a login, and used the earlier identity."""
+def test_an_admin_call_waits_for_a_login_that_is_queued_behind_a_write(world, login, code):
+    """Admin calls may overtake writes. If they overtook a login, they would use the earlier
+    identity.
+    """
     peer = logged_in(world.single, ANN)
     xids = peer.send(put("/t/app/k", b"x"), auth(login), rq.Admin(rq.LOG_TAIL, {"from": 1}))
     world.single.run()
@@ -433,7 +440,7 @@ def test_an_admin_call_waits_for_a_login_behind_a_write(world, login, code):
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_requests_without_a_session_are_answered_after_the_login(world, is_late):
-    """The protocol allows who_am_i without a session, but it was refused."""
+    """The protocol allows who_am_i without a session."""
     peer = Peer(world.single)
     if is_late:
         use_up_slice(world.single)

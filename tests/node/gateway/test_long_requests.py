@@ -73,7 +73,6 @@ def in_slices(codec, data, measure):
     ids=["set", "create", "multi", "invalid", "many"],
 )
 def test_a_long_native_acl_is_decoded_in_steps(monkeypatch, write):
-    """Requests before and after it keep their places."""
     frames = [encode_request(n, it, n, 0) for n, it in enumerate((get("/"), write, write), 1)]
     data = b"".join((HELLO, bytes([VERSION]), *frames, encode_request(4, get("/"), 0, 0)))
     checked = count_calls(monkeypatch, native, "_acl_entry")
@@ -97,8 +96,7 @@ def test_a_long_native_acl_is_decoded_in_steps(monkeypatch, write):
     ],
     ids=["set", "create", "bad name", "bad path", "multi", "truncated"],
 )
-def test_a_large_zookeeper_frame_is_decoded_alike_in_slices(request_):
-    """The request after it keeps its place."""
+def test_decoding_a_large_zookeeper_frame_in_slices_gives_the_same_requests(request_):
     data = jute.handshake() + jute.request(1, *request_[:2]) + jute.request(2, *zk.get("/")[:2])
 
     items, _ = in_slices(ZooKeeperCodec(20 * MIB, in_slices=True), data, int)
@@ -117,7 +115,7 @@ def test_a_large_zookeeper_frame_is_decoded_alike_in_slices(request_):
     ],
     ids=["value", "acl", "values", "operations"],
 )
-def test_a_write_is_encoded_alike_in_steps(write):
+def test_encoding_a_write_in_steps_gives_the_same_bytes(write):
     """The log format does not depend on the size of a write."""
     head = (7, 1, 300, 299, (("digest", "user:x"),))
 
@@ -129,14 +127,14 @@ def test_a_write_is_encoded_alike_in_steps(write):
 
 @pytest.mark.parametrize(("operations", "entries"), [(4_000, 3), (40, 1_000)])
 def test_encoding_pauses_by_acl_entries_and_not_after_each_operation(operations, entries):
-    """One turn per operation would take 4,000 iterations of the event loop."""
+    """One step per operation would take 4,000 iterations of the event loop."""
     write = rq.Multi((rq.Create("/a", b"", ACL[:1] * entries, 0, 0),) * operations)
     pauses = len(list(commands.encode_in_steps(write, 1, 1, 1, 0, None)))
     assert operations * entries // commands.ACL_ENTRIES_AT_ONCE <= pauses < 30
 
 
 def test_a_long_multi_is_encoded_in_steps_and_keeps_its_position(monkeypatch):
-    """Encoding 20,000 operations took 30 ms."""
+    """Encoding 20,000 operations at once would block the event loop for 30 ms."""
     monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 100)
     single, encoded = (
         Single(step_ms=ONE_STEP, feature_level=2),
@@ -154,7 +152,7 @@ def test_a_long_multi_is_encoded_in_steps_and_keeps_its_position(monkeypatch):
     ("module", "name"), [(acl_validation, "_is_valid"), (znode_record, "_is_entry")]
 )
 def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
-    """Each took 20 ms for an ACL of 1 MiB."""
+    """Each of the two phases takes 20 ms for an ACL of 1 MiB."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer, checked = single.client(), count_calls(monkeypatch, module, name)
     peer.send(rq.Create("/a", b"", (*ACL, ACL[0]), 0, 0))
@@ -165,8 +163,7 @@ def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
     assert single.store.reader().acl("/a")[0] == ACL
 
 
-def test_a_long_write_to_a_quota_is_still_authorized():
-    """Only the write that was encoded in steps skips the check the second time."""
+def test_a_long_multi_cannot_bypass_the_permission_check_for_quotas():
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = zk.zoo(single)
     peer.ok(zk.create("/locked", acl=[(1, "world", "anyone")]))
@@ -182,7 +179,7 @@ def test_a_long_write_to_a_quota_is_still_authorized():
 @pytest.mark.parametrize(
     ("acl", "code"), [(ACL, 0), ((*ACL, Acl(1, "", "")), InvalidAclError.code), (ACL * 9, -114)]
 )
-def test_a_long_acl_is_applied_alike_in_steps(tmp_path, monkeypatch, acl, code):
+def test_applying_a_long_acl_in_steps_gives_the_same_state(tmp_path, monkeypatch, acl, code):
     """Replicas may batch differently, so both paths must store the same records."""
     found = []
     for is_long in (long_acls.may_have_long_acl, lambda _payload: False):
@@ -199,8 +196,12 @@ def test_a_long_acl_is_applied_alike_in_steps(tmp_path, monkeypatch, acl, code):
 
 
 @pytest.mark.parametrize("acl", [ACL, (*ACL, Acl(1, "", ""))], ids=["valid", "invalid"])
-def test_long_acls_in_a_multi_are_applied_alike_in_steps(tmp_path, monkeypatch, cold_acls, acl):
-    """The setACL is repeated once the first ACL is loaded. The last create has its own ACL."""
+def test_applying_a_multi_with_long_acls_in_steps_gives_the_same_state(
+    tmp_path, monkeypatch, cold_acls, acl
+):
+    """The setACL is retried after the first ACL has been loaded. The last create has a different
+    ACL.
+    """
     found = []
     write = rq.Multi((rq.Create("/a", b"", ACL, 0, 0), rq.SetAcl("/a", acl[1:], -1), create("/b")))
     for entries in (long_acls.ENTRIES_AT_ONCE, 10**6):
@@ -215,7 +216,7 @@ def test_long_acls_in_a_multi_are_applied_alike_in_steps(tmp_path, monkeypatch, 
 
 
 def test_long_acls_in_a_multi_are_encoded_and_decoded_in_steps():
-    """Steps used to count only its operations."""
+    """The size of a step counts ACL entries as well as operations."""
     write = rq.Multi((rq.Create("/a", b"", ACL, 0, 0), put("/a", b""), rq.SetAcl("/a", ACL, -1)))
     command = commands.encode_write(write, 1, 1, 1, 0, None)
     fields = commands.decode(bytes(commands.STAMP.size) + command)[2]
@@ -229,7 +230,7 @@ def test_long_acls_in_a_multi_are_encoded_and_decoded_in_steps():
 
 
 def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
-    """Publishing the end of a session with 50,000 ephemeral znodes took 55 ms."""
+    """In one step, the end of a session with 50,000 ephemeral znodes would take 55 ms."""
     found = []
     for records in (100, write_behind.MERGED_RECORDS):
         monkeypatch.setattr(write_behind, "MERGED_RECORDS", records)
@@ -246,8 +247,8 @@ def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_a_large_value_is_read_for_one_client_at_a_time(is_flushed):
-    """Later requests wait for it."""
+def test_a_large_value_is_read_for_one_client_per_step(is_flushed):
+    """A client's later requests wait for its read."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peers, reader = [roomy_client(single) for _ in range(3)], single.client()
     peers[0].ok(zk.create("/a", VALUE))
@@ -266,7 +267,7 @@ def test_a_large_value_is_read_for_one_client_at_a_time(is_flushed):
         assert peer.reply(xids[0]).reader().buffer() == VALUE
 
 
-def test_a_large_value_that_changes_while_its_read_waits_is_served_as_it_is_then():
+def test_a_queued_read_of_a_large_value_returns_the_value_written_meanwhile():
     """The watch is set together with the reply, so the client misses no change."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     reader, writer = single.client(), roomy_client(single)
@@ -283,8 +284,8 @@ def test_a_large_value_that_changes_while_its_read_waits_is_served_as_it_is_then
     assert reader.reply(xid).body[0] == b"new"
 
 
-def test_streams_receive_large_values():
-    """Both get the old value from the flushed tree, live and in a replay."""
+def test_live_and_replayed_events_include_a_large_previous_value():
+    """The previous value is read from the flushed tree."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     writer, live, late = roomy_client(single), [single.client(), single.client()], single.client()
     start = writer.ok(zk.create("/a", VALUE)).zxid
@@ -302,8 +303,12 @@ def test_streams_receive_large_values():
 
 
 @pytest.mark.parametrize("disturbance", ["flush", "begin flush", "pin", "abort"])
-def test_nothing_between_two_steps_changes_a_large_commit(tmp_path, monkeypatch, disturbance):
-    """A flush during the last steps, as for ``mntr``, left a wrong digest."""
+def test_a_flush_pin_or_abort_between_steps_does_not_change_a_large_commit(
+    tmp_path, monkeypatch, disturbance
+):
+    """A flush during the last steps, such as the one for ``mntr``, must not leave a wrong
+    digest.
+    """
     monkeypatch.setattr(write_behind, "MERGED_RECORDS", 100)
 
     def prepared():
@@ -349,7 +354,7 @@ def disturb(log, how, steps):
 
 
 def test_a_large_get_is_audited():
-    """The audit log's codec lacked the method for it."""
+    """Large values use ``value_reply``, which the audit log's codec must implement too."""
     records = Records()
     single = Single(step_ms=ONE_STEP, feature_level=2, audit=Audit(records, reads=True))
     peer = roomy_client(single)
@@ -395,8 +400,7 @@ def test_a_long_write_that_waited_for_the_window_sees_the_current_acls(is_inheri
 
 
 @pytest.mark.parametrize("iterations", range(8))
-def test_no_write_overtakes_one_that_is_being_checked_when_the_client_hangs_up(iterations):
-    """The checked write was dropped, and the one behind it was proposed."""
+def test_if_a_disconnect_drops_a_write_during_its_check_later_writes_are_dropped_too(iterations):
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = zk.zoo(single)
     peer.ok(zk.create("/q"))
@@ -411,8 +415,8 @@ def test_no_write_overtakes_one_that_is_being_checked_when_the_client_hangs_up(i
     assert reader.stat("/after") is None or reader.stat("/zookeeper/quota/q") is not None
 
 
-def test_a_long_acl_is_not_resolved_in_one_step_when_its_client_hangs_up(monkeypatch):
-    """That took 760 ms. The write is dropped, and so is the one behind it."""
+def test_a_write_with_an_unresolved_long_acl_is_dropped_when_its_client_disconnects(monkeypatch):
+    """Resolving the ACL in one step could take 760 ms. The next write is dropped too."""
     single, checked = (
         Single(step_ms=ONE_STEP, feature_level=2),
         count_calls(monkeypatch, acl_validation, "_is_valid"),
@@ -429,8 +433,10 @@ def test_a_long_acl_is_not_resolved_in_one_step_when_its_client_hangs_up(monkeyp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("entries", [60, 2_001])
-def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries):
-    """Thirty ACLs of 2,001 entries for 32 identities took 325 MB before they were refused."""
+def test_expansion_of_auth_entries_stops_at_the_write_size_limit(monkeypatch, entries):
+    """Otherwise 30 ACLs of 2,001 entries for 32 identities would use 325 MB before they are
+    rejected.
+    """
     monkeypatch.setattr(auth, "WRITE_BYTES_MAX", 100_000)
     single, checked = (
         Single(step_ms=ONE_STEP, feature_level=2),
@@ -456,7 +462,7 @@ def cold_acls():
 
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
 def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls, perms):
-    """Together they took 50 ms. The reply is the one that a single step would give."""
+    """In one step, this work would take 50 ms."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer, acl = single.client(), (*SECRET_ACL, Acl(perms, "world", "anyone"))
     peer.call(rq.Create("/a", b"", acl, 0, 0))
@@ -481,8 +487,7 @@ def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls,
 
 
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
-def test_a_long_acl_reaches_a_zookeeper_client(monkeypatch, perms):
-    """Its entries are encoded in steps, and not as msgpack."""
+def test_a_long_acl_is_encoded_in_steps_for_a_zookeeper_client(monkeypatch, perms):
     single = Single(step_ms=ONE_STEP, feature_level=2)
     acl = (*SECRET_ACL, Acl(perms, "world", "anyone"))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
@@ -506,8 +511,9 @@ def test_a_long_acl_reaches_a_zookeeper_client(monkeypatch, perms):
     ],
     ids=["long", "short", "denied", "deleted"],
 )
-def test_a_long_acl_that_changes_while_it_is_loaded_is_not_served(monkeypatch, write, code):
-    """The reply and the permission are those of the revision in the reply."""
+def test_get_acl_uses_the_new_acl_if_a_long_acl_changes_while_it_is_loaded(
+    monkeypatch, write, code
+):
     single = Single(step_ms=ONE_STEP, feature_level=2)
     reader, writer = single.client(), single.client()
     writer.call(rq.Create("/a", b"", (*SECRET_ACL, *OPEN), 0, 0))
@@ -528,8 +534,8 @@ def test_a_long_acl_that_changes_while_it_is_loaded_is_not_served(monkeypatch, w
     assert code or tuple(map(tuple, reply.body[0])) == redacted(write.acl)
 
 
-def test_a_replaced_long_acl_is_loaded_in_steps(monkeypatch, cold_acls):
-    """Apply checks the write against it."""
+def test_set_acl_loads_the_old_long_acl_in_steps(monkeypatch, cold_acls):
+    """Apply checks the write's permission against the old ACL."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer = single.client()
     peer.call(rq.Create("/a", b"", ACL, 0, 0))

@@ -23,7 +23,7 @@ def calls_of(monkeypatch, name):
 
 
 def test_grants_below_a_path_exclude_those_of_its_siblings():
-    """Their names sort just before and after the path's children."""
+    """The siblings' names sort just before and after the path's children."""
     paths = ("/a.b", "/a/x", "/a/x-1/y", "/a/x/z", "/a0", "/b")
     who = (authorization.scope_identity(dict.fromkeys(paths, READ)),)
 
@@ -63,8 +63,12 @@ def test_the_parents_of_many_paths_are_checked_in_steps(monkeypatch):
     assert authorization.visible_paths(single.node.reader, paths, ()) == paths
 
 
-def test_a_listing_of_many_grants_takes_steps_and_is_current_at_its_end(world, monkeypatch):
-    """It includes changes to names that it has already passed, but no name without a grant."""
+def test_a_listing_with_many_grants_runs_in_steps_and_includes_concurrent_changes(
+    world, monkeypatch
+):
+    """This includes changes to names that earlier steps have read. Names without a grant stay
+    hidden.
+    """
     monkeypatch.setattr("coord.node.gateway.reads.confined_reads.NAMES_AT_ONCE", 2)
     for number in range(10, 90):
         change(world.root, "grant", role="app", access="read", path=f"/t/{number}")

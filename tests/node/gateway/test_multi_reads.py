@@ -71,8 +71,8 @@ def test_slices_are_bounded_and_show_one_revision(gets, value, count, most):
     assert not single.store.tree.pins
 
 
-def test_long_ones_share_one_pin_and_keep_session_order():
-    """A connection that closes in the middle releases the pin for the next."""
+def test_long_multi_reads_hold_one_pin_at_a_time_and_keep_session_order():
+    """A connection that closes during its read releases the pin."""
     single = Single(step_ms=ONE_STEP)
     single.client().call(create("/a", b"x"))
     long = zk.multi_read(*[zk.get("/a")] * 1_000)
@@ -94,7 +94,9 @@ def test_long_ones_share_one_pin_and_keep_session_order():
 @pytest.mark.parametrize("count", [3, 300])
 @pytest.mark.parametrize("first", [zk.children("/d"), zk.multi_read(zk.children("/d"))])
 def test_child_lists_share_the_cache_of_get_children(scans, first, count):
-    """Pulsar lists only inside multiReads, each of which read the whole directory again."""
+    """Pulsar lists children only inside multiReads, each of which would otherwise read the whole
+    directory again.
+    """
     single = Single()
     names, peer = fill(single.client(), count), zk.zoo(single)
     peer.ok(first)
@@ -136,7 +138,7 @@ def test_child_lists_show_one_revision_and_leave_the_cache_current(scans, count,
 
 
 def test_a_long_list_is_finished_while_other_lists_fill_the_cache(scans, monkeypatch):
-    """The list was read anew after each eviction, which held up all other long multiReads."""
+    """Restarting the list after each eviction would delay all other long multiReads."""
     monkeypatch.setattr(listings, "LISTINGS_KEPT", 1)
     single = Single(step_ms=ONE_STEP)
     names, peer, other = fill(single.client(), 300), zk.zoo(single), zk.zoo(single)

@@ -1,4 +1,6 @@
-"""The writes of a native session that has sent ``pipeline`` overtake its reads and watches."""
+"""After a ``pipeline`` request, a native session's writes enter the log without waiting for its
+earlier reads and watches. Replies keep their order.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +50,7 @@ def replies_in_order(peer, xids):
 
 
 @pytest.mark.parametrize("read", [get("/a", 0), rq.Sync("/"), rq.WhoAmI(), WATCH, LIST])
-def test_a_read_holds_back_no_write(peer, read):
+def test_a_read_does_not_delay_the_proposal_of_later_writes(peer, read):
     proposed, replies = exchange(peer, *[put("/a", b"x"), read] * 10)
     assert proposed == 10
     assert [(it.code, it.revision) for it in replies[1::2]] == [
@@ -75,7 +77,7 @@ def test_a_watch_reports_the_writes_between_its_opening_and_closing(peer, openin
     assert [it.data for it in changes(peer)] == [b"2"]
 
 
-def test_an_overtaken_listing_can_fail(peer):
+def test_a_listing_between_a_delete_and_a_create_fails_with_no_node(peer):
     proposed, replies = exchange(peer, rq.Delete("/a", -1), LIST, create("/a"))
     assert (proposed, [it.code for it in replies]) == (2, [0, NoNodeError.code, 0])
 
@@ -90,13 +92,13 @@ def test_an_overtaken_listing_can_fail(peer):
         (rq.Children("/d", False, 0, "", 10, 0), 2),
     ],
 )
-def test_only_a_long_listing_holds_back_writes(peer, read, proposed):
+def test_only_a_long_listing_delays_later_writes(peer, read, proposed):
     fill(peer, 500)
     assert exchange(peer, put("/a", b"1"), read, put("/a", b"2"))[0] == proposed
 
 
 @pytest.mark.slow
-def test_a_listing_that_has_become_long_is_served_in_its_place(peer):
+def test_a_listing_that_became_long_in_flight_does_not_see_a_later_write(peer):
     peer.single.hands.disk_works = False
     growth = rq.Multi(tuple(create(f"/a/{n}") for n in range(450)))
     proposed, replies = exchange(peer, growth, LIST, create("/a/last"))
@@ -127,7 +129,7 @@ def test_a_resumed_watch_replays_its_events_before_a_later_write(peer):
     assert [it.data for it in changes(peer)] == [b"1", b"2"]
 
 
-def test_a_refused_write_is_answered_after_a_read_that_waits_for_its_round(peer):
+def test_a_rejected_write_is_answered_after_an_earlier_linearizable_read(peer):
     peer.single.node.gateway.window.has_space = False
     _, replies = exchange(peer, get("/a", 0), put("/a", b""))
     assert [it.code for it in replies] == [0, NoSpaceError.code]
@@ -139,7 +141,7 @@ def test_a_stored_result_is_sent_after_an_earlier_read(peer):
     assert (proposed, [it.code for it in replies]) == (0, [0, 0])
 
 
-def test_a_write_does_not_wait_for_the_round_of_an_earlier_read():
+def test_a_write_does_not_wait_for_the_read_round_of_an_earlier_read():
     follower = Trio().follower
     peer, follower.drops = pipelined(follower), (ReadRequest,)
     xids = peer.send(get("/a", 0), put("/a", b"new"))
@@ -147,7 +149,7 @@ def test_a_write_does_not_wait_for_the_round_of_an_earlier_read():
     assert replies_in_order(peer, xids)[0].body[0] == b"old"
 
 
-def test_a_read_is_answered_after_its_round_although_the_later_write_cannot_commit():
+def test_a_linearizable_read_is_answered_even_if_a_later_write_cannot_commit():
     single = Single()
     peer, single.hands.disk_works = pipelined(single), False
     read, write = peer.send(get("/a", 0), put("/a", b"new"))
@@ -156,7 +158,7 @@ def test_a_read_is_answered_after_its_round_although_the_later_write_cannot_comm
 
 
 @pytest.mark.uncompiled
-def test_a_round_that_ends_during_a_long_read_does_not_answer_it_twice(monkeypatch):
+def test_a_long_read_is_answered_once_if_a_read_round_ends_while_it_runs(monkeypatch):
     world = World(monkeypatch)
     single = world.single
     peer = pipelined(single)

@@ -1,4 +1,6 @@
-"""A ZooKeeper session's writes enter the log ahead of its reads, which still keep their place."""
+"""A ZooKeeper session's writes enter the log without waiting for its earlier reads. Each read still
+sees only the writes before it.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +73,7 @@ def data(reply):
 
 
 @pytest.mark.parametrize("read", [get, exists, children, get_acl, sync])
-def test_a_read_holds_back_no_write(single, read):
+def test_a_read_does_not_delay_the_proposal_of_later_writes(single, read):
     peer = zoo(single)
     xids, proposed = send_uncommitted(peer, *[put("/a", b"x"), read("/a")] * 10)
     assert proposed == 10
@@ -81,7 +83,9 @@ def test_a_read_holds_back_no_write(single, read):
 
 @pytest.mark.parametrize("release", [delete("/lock"), multi(delete("/lock")), CLOSE])
 @pytest.mark.parametrize("is_congested", [False, True])
-def test_a_read_before_a_release_misses_the_next_holders_write(single, release, is_congested):
+def test_a_read_before_a_lock_release_does_not_see_the_next_holders_write(
+    single, release, is_congested
+):
     holder, successor = zoo(single), zoo(single)
     holder.ok(create("/lock", flags=EPHEMERAL))
     xids, proposed = send_uncommitted(holder, put("/a", b"mine"), get("/a"), release)
@@ -114,7 +118,7 @@ def test_a_read_does_not_wait_for_the_next_write_to_commit():
 
 
 @pytest.mark.parametrize("settings", [{}, {"linearizable_reads": True}])
-def test_an_overtaken_read_sees_what_another_server_has_acknowledged(settings):
+def test_a_pipelined_read_sees_a_write_that_another_server_has_acknowledged(settings):
     trio = Trio(**settings)
     reader, writer = zoo(trio.follower), zoo(trio.leader)
     trio.follower.stop_applying()
@@ -127,7 +131,7 @@ def test_an_overtaken_read_sees_what_another_server_has_acknowledged(settings):
     assert data(reader.reply(read)) == b"new"
 
 
-def test_adding_or_removing_a_watch_holds_back_no_write(single):
+def test_adding_or_removing_a_watch_does_not_delay_later_writes(single):
     peer, write = zoo(single), put("/a", b"x")
     requests = write, add_watch("/a", 0), write, remove_watches("/a", 3), write
     xids, proposed = send_uncommitted(peer, *requests)
@@ -136,13 +140,13 @@ def test_adding_or_removing_a_watch_holds_back_no_write(single):
     assert peer.link.received == [*replies[:2], Event(CHANGED, "/a"), *replies[2:]]
 
 
-def test_a_native_read_holds_back_later_writes_unless_the_client_opts_in(single):
+def test_a_native_read_delays_later_writes_by_default(single):
     requests = native.put("/a", b"1"), native.get("/a"), native.put("/a", b"2")
     assert send_uncommitted(single.client(), *requests)[1] == 1
 
 
 @pytest.mark.parametrize("read", [children, count])
-def test_a_long_read_holds_back_later_writes(single, read):
+def test_a_long_read_delays_later_writes(single, read):
     peer = zoo(single)
     peer.ok(multi(*[create(f"/a/{n}") for n in range(300)]))
     xids, proposed = send_uncommitted(peer, put("/b", b""), get("/b"), read("/a"), create("/a/x"))
@@ -151,7 +155,7 @@ def test_a_long_read_holds_back_later_writes(single, read):
 
 
 @pytest.mark.slow
-def test_a_listing_that_has_become_long_is_served_in_its_place(single):
+def test_a_listing_that_became_long_in_flight_does_not_see_a_later_write(single):
     peer, other = zoo(single), zoo(single)
     send_uncommitted(other, multi(*[create(f"/a/{n}") for n in range(300)]))
     xids, proposed = send_uncommitted(peer, put("/b", b""), children("/a"), create("/a/x"))
@@ -161,14 +165,14 @@ def test_a_listing_that_has_become_long_is_served_in_its_place(single):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [COMMAND_BYTES_MAX, 3 * MIB], ids=["in parts", "deferred"])
-def test_a_large_write_stays_behind_the_read(single, size):
+def test_a_read_does_not_see_a_later_large_write(single, size):
     peer = roomy_client(single)
     xids, _ = send_uncommitted(peer, put("/a", b"1"), get("/a"), put("/a", bytes(size)), get("/a"))
     replies = commit(peer, xids)
     assert (data(replies[1]), len(data(replies[3]))) == (b"1", size)
 
 
-def test_a_refused_write_is_answered_after_the_read(single):
+def test_a_rejected_write_is_answered_after_an_earlier_read(single):
     peer = zoo(single)
     single.node.gateway.window.has_space = False
     xids, _ = send_uncommitted(peer, delete("/b"), get("/a"), put("/a", b""), delete("/a"))
@@ -177,7 +181,9 @@ def test_a_refused_write_is_answered_after_the_read(single):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_written_first", [True, False])
-def test_a_client_that_does_not_read_is_not_sent_more_than_fits(single, is_written_first):
+def test_replies_to_a_client_that_does_not_read_stay_below_the_outbox_limit(
+    single, is_written_first
+):
     peer, write = zoo(single), put("/a", bytes(100_000))
     if is_written_first:
         peer.ok(write)
@@ -191,7 +197,7 @@ def test_a_client_that_does_not_read_is_not_sent_more_than_fits(single, is_writt
     commit(peer, xids)
 
 
-def test_lost_connections_leave_room_for_others(single):
+def test_pending_reads_of_lost_connections_do_not_stop_others_from_pipelining(single):
     zoo(single).ok(put("/a", bytes(900_000)))
     for peer in [zoo(single) for _ in range(5)]:
         assert send_uncommitted(peer, put("/b", b""), get("/a"), put("/b", b""))[1] == 2
@@ -218,7 +224,9 @@ def test_a_batch_that_is_applied_again_answers_each_read_once(single, monkeypatc
 
 
 def test_writes_may_commit_while_their_abandoned_connection_waits_to_be_closed():
-    """After a snapshot is installed, connections are silenced at once but closed in steps."""
+    """After a snapshot is installed, all output stops at once, but connections are closed
+    in steps.
+    """
     single = Single(step_ms=1)
     peer = [zoo(single) for _ in range(30)][-1]
     send_uncommitted(peer, create("/a"), get("/a"), put("/a", b"2"))
@@ -235,7 +243,10 @@ def test_writes_may_commit_while_their_abandoned_connection_waits_to_be_closed()
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("reads", "is_dropped"), [(50, False), (150, True)])
-def test_replies_that_outgrow_their_estimate_behind_events_are_limited(single, reads, is_dropped):
+def test_a_client_is_disconnected_if_replies_queued_behind_events_exceed_the_limit(
+    single, reads, is_dropped
+):
+    """The value grows after the size of the replies has been estimated."""
     peer, other = zoo(single), zoo(single)
     peer.ok(add_watch("/", 1))
     single.hands.disk_works = False
@@ -257,7 +268,7 @@ def test_replies_that_outgrow_their_estimate_behind_events_are_limited(single, r
 
 @pytest.mark.slow
 @pytest.mark.uncompiled
-def test_many_sessions_still_share_batches():
+def test_pipelined_writes_of_many_sessions_are_applied_in_shared_batches():
     single = Single()
     peers, machine = [zoo(single) for _ in range(200)], single.store.machine
     xids = [peer.send(*[put("/", b"x"), get("/")] * 4) for peer in peers]
@@ -268,7 +279,7 @@ def test_many_sessions_still_share_batches():
 
 
 @pytest.mark.parametrize(("size", "between"), [(0, [count("/")]), (900_000, [])])
-def test_a_full_window_or_another_request_holds_back_the_writes(size, between):
+def test_later_writes_wait_for_a_full_write_window_or_a_count_of_descendants(size, between):
     peer = zoo(Single())
     requests = put("/", bytes(size)), get("/"), *between, *[put("/", b"")] * 50
     xids, proposed = send_uncommitted(peer, *requests)
@@ -294,7 +305,7 @@ def lines_run(call):
 
 
 @pytest.mark.uncompiled
-def test_answering_a_write_costs_no_more_before_many_reads():
+def test_the_cost_of_answering_a_write_does_not_grow_with_the_queued_reads():
     def cost(reads):
         single = Single()
         peer = zoo(single)
@@ -311,7 +322,7 @@ def test_answering_a_write_costs_no_more_before_many_reads():
 
 
 @pytest.mark.uncompiled
-def test_a_probe_costs_no_more_behind_many_reads():
+def test_the_cost_of_a_members_request_does_not_grow_with_the_queued_reads():
     def cost(reads):
         peer = Single().client()
         xids, _ = send_uncommitted(peer, native.put("/", b""), *[native.get("/")] * reads)

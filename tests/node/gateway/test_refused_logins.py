@@ -68,14 +68,14 @@ def sasl(single, password):
 
 
 @pytest.mark.parametrize("ticket", ["retired", "ann", "expired"])
-def test_genuine_tickets_are_not_guesses(single, ticket):
-    """The workers of a deleted user locked the other services on their host out."""
+def test_rejected_genuine_tickets_do_not_count_towards_the_rate_limit(single, ticket):
+    """Otherwise the workers of a deleted user would lock out the other services on their host."""
     assert {kerberos(single, token(f"{ticket} {n}")) for n in range(MANY)} == {FAILED}
     assert kerberos(single, token("orders")) == 0
 
 
 def test_a_ticket_for_an_old_key_counts_once(single):
-    """Clients repeat it until it expires, each time with a new authenticator."""
+    """Clients resend the ticket until it expires, each time with a new authenticator."""
     assert {kerberos(single, token("old key", n)) for n in range(MANY)} == {FAILED}
     assert kerberos(single, token("orders")) == 0
 
@@ -98,8 +98,8 @@ def test_wrong_passwords_do_not_block_tickets(single):
     assert (codes[-1], kerberos(single, token("orders"))) == (BUSY, 0)
 
 
-def test_no_change_outside_the_authenticator_keeps_a_tickets_id():
-    """A guesser who could vary the ticket under one id would not be limited."""
+def test_any_change_outside_the_authenticator_changes_the_ticket_id():
+    """An attacker who could vary the ticket under one id would avoid the rate limit."""
     data = token("ticket")
     start, end = data.index(b"\xa0"), data.index(b"\xa4")
     changed = [
@@ -114,8 +114,10 @@ def test_no_change_outside_the_authenticator_keeps_a_tickets_id():
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_former_sasl_password_is_not_a_guess(single, is_deleted):
-    """During a password change, the old workers locked out the new ones on their host."""
+def test_a_former_sasl_password_does_not_count_towards_the_rate_limit(single, is_deleted):
+    """Otherwise, during a password change, old workers would lock out the new ones on
+    their host.
+    """
     if is_deleted:
         operate(single, "delete_user", name="ann")
         operate(single, "add_user", name="ann", password="new", sasl=True)

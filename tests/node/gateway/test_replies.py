@@ -1,4 +1,4 @@
-"""Replies are sent without a flush by the handler that queued them."""
+"""Queued replies are flushed automatically and keep their order."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ from coord.model import requests as rq
 from tests.support.node.single import Single, create
 
 
-def test_a_queued_reply_is_sent_without_a_flush():
-    """Each time, and in one socket write for all frames of a loop iteration."""
+def test_queued_replies_are_sent_in_one_socket_write_without_an_explicit_flush():
     single = Single()
     peer, replies = single.client(), single.node.gateway.replies
     for xid in (100, 200):

@@ -21,7 +21,7 @@ def _guess(peer, password):
     return _token(client.process(peer.ok(_token(b"")).reader().buffer()))
 
 
-def test_nothing_is_served_after_a_failure():
+def test_no_request_is_served_after_a_failed_sasl_login():
     """A write sent behind a wrong password is not applied anonymously."""
     single = Single()
     peer = zk.zoo(single)

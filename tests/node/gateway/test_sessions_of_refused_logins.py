@@ -1,4 +1,6 @@
-"""A client that cannot log in again loses its session, and one that is only delayed keeps it."""
+"""A client whose logins are rejected loses its session. A client whose logins are only delayed
+keeps it.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +91,7 @@ def survives(single, connect, login, session, seconds):
         (sasl, "user deleted"),
     ],
 )
-def test_reconnecting_with_a_refused_login_keeps_no_session(single, connect, fault):
+def test_reconnecting_with_a_rejected_login_does_not_keep_the_session_alive(single, connect, fault):
     """A ZooKeeper handshake precedes its login, so such a session lasts one timeout longer."""
     login = TICKET if fault == "kerberos" else auth(ANN)
     if "token" in fault:
@@ -128,7 +130,7 @@ def test_a_throttled_login_keeps_the_session(single, connect):
         assert survives(single, connect, auth(ANN), session, 1)
 
 
-def test_separate_mistakes_of_a_working_zookeeper_client_do_not_add_up(single):
+def test_occasional_failed_logins_of_a_zookeeper_client_do_not_expire_its_session(single):
     session = zookeeper(single, auth(ANN))
     for _ in range(3):
         peer = zk.ZooPeer(single)

@@ -58,8 +58,7 @@ def test_an_unchanged_directory_is_read_once(single, monkeypatch):
         ),
     ],
 )
-def test_changes_replace_the_cached_list(single, writes, expected):
-    """Also when the number of children stays the same."""
+def test_a_change_of_the_children_invalidates_the_cached_list(single, writes, expected):
     native, other = single.client(), zk.zoo(single)
     assert zookeeper_names(other) == ["a", "b"]
     for write in writes:
@@ -79,7 +78,7 @@ def test_a_cached_list_respects_limits_and_the_acl(single):
 
 @pytest.mark.uncompiled
 def test_the_cache_is_bounded(single, monkeypatch):
-    """A full cache makes room for the newest list."""
+    """A full cache evicts older lists to store the newest."""
     monkeypatch.setattr(short_listings, "CACHE_BYTES_MAX", 1_000)
     cache, reader = short_listings.ShortListings(), TreeReader(single.store.tree)
     for path in ("/d", "/d/a", "/d/b", "/d", "/d"):
@@ -90,7 +89,7 @@ def test_the_cache_is_bounded(single, monkeypatch):
 
 @pytest.mark.uncompiled
 def test_a_few_huge_names_are_read_in_slices(monkeypatch):
-    """A directory is small only if its records are, whichever request lists it."""
+    """A directory counts as small by its size in bytes, not only by its number of children."""
     single = Single(feature_level=FEATURE_LEVEL)
     single.pass_ms(3_000)
     peer, native = zk.zoo(single), single.client()

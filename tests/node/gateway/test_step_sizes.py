@@ -61,7 +61,7 @@ def _owner(single, count):
 
 
 def test_changed_sessions_are_checkpointed_in_steps(single, calls):
-    """All servers stopped for it at the same index."""
+    """All servers checkpoint at the same index, so a single step would stall them all at once."""
     peers = open_sessions(single, 3 * STEP_OPERATIONS)
     while (single.store.machine.applied_index + 1) % SESSION_FOLD_ENTRIES:
         peers[0].send(put("/", b""), acked=peers[0].seq)
@@ -77,7 +77,6 @@ def test_changed_sessions_are_checkpointed_in_steps(single, calls):
 
 
 def test_sessions_are_listed_in_steps(single, calls):
-    """The page is as long as before."""
     peers = open_sessions(single, 900)
     listed = calls(Admin, "_open_session")
     (xid,) = peers[0].send(rq.Admin(rq.SESSIONS, {}))
@@ -87,7 +86,7 @@ def test_sessions_are_listed_in_steps(single, calls):
 
 
 def test_ephemeral_znodes_are_listed_in_steps(single):
-    """Reading 10,000 took 35 ms."""
+    """Reading 10,000 in one step would take 35 ms."""
     peer, paths = _owner(single, 2 * ephemerals.READ_AT_ONCE + 1)
     arguments = (lambda: single.node.reader, peer.conn.session)
 
@@ -95,7 +94,7 @@ def test_ephemeral_znodes_are_listed_in_steps(single):
     assert to_end(ephemerals.owned_in_steps(*arguments)) == paths
 
 
-def test_a_replayed_session_end_is_checked_in_steps(single, calls):
+def test_acls_are_checked_in_steps_when_the_end_of_a_session_is_replayed(single, calls):
     """The ACL of each deleted znode comes from history."""
     (owner, paths), watcher = _owner(single, 1_000), single.client()
     seen = single.node.reader.revision
@@ -110,7 +109,7 @@ def test_a_replayed_session_end_is_checked_in_steps(single, calls):
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "decoded_count"), [(LOOK_MAX, LOOK_MAX), (LOOK_MAX + 1, 0)])
 def test_the_web_ui_does_not_decode_more_changes_than_it_shows(single, calls, count, decoded_count):
-    """Pages reload after such an entry."""
+    """After an entry with more changes, the UI reloads its pages instead."""
     owner, _ = _owner(single, count)
     revision = owner.call(rq.Close()).revision
     decoded = calls(history, "_summarize")
@@ -133,7 +132,7 @@ def test_a_report_with_a_long_acl_is_encoded_in_steps(wrap):
 
 @pytest.mark.slow
 def test_an_evicted_acl_is_freed_in_steps():
-    """Each entry is three objects."""
+    """Each ACL entry consists of three Python objects."""
     count = 4 * acls._FREED_AT_ONCE
     *cached, last = [
         msgpack.packb([(acls.READ, "digest", f"{number}-{at}") for at in range(count)])

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.uncompiled
 
 @pytest.fixture
 def world(monkeypatch):
-    """See ``ask``."""
+    """A server with many long ACLs, none of them cached."""
     return World(monkeypatch)
 
 
@@ -37,15 +37,15 @@ def ask(world, request):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("root", "code"), [("/d", NoAuthError.code), (PATHS[0], 0)])
-def test_a_quota_check(world, root, code):
+def test_a_quota_permission_check_loads_long_acls_in_steps(world, root, code):
     """The denied znode is the last of its subtree."""
     world.native.call(rq.Multi((create("/zookeeper/quota/d"), create("/zookeeper/quota/d/0"))))
     assert ask(world, create(f"/zookeeper/quota{root}/zookeeper_limits", b"count=99")).code == code
 
 
 @pytest.mark.slow
-def test_a_session_report(world):
-    """A name needs READ on its parent."""
+def test_a_session_report_loads_long_acls_in_steps(world):
+    """An ephemeral znode is listed only if the caller has READ permission on its parent."""
     owned = [f"{path}/owned" for path in PATHS]
     for path in owned:
         world.native.call(rq.Create(path, b"", OPEN, int(CreateMode.EPHEMERAL), 0))
@@ -55,15 +55,14 @@ def test_a_session_report(world):
     assert ask(world, rq.Admin(rq.SESSIONS, {})).body[0][0]["ephemerals"] == owned[1:]
 
 
-def test_a_report_that_cannot_pause_hides_what_it_has_no_time_to_check(world):
-    """The four-letter words make such reports."""
+def test_visible_paths_loads_only_one_long_acl_and_hides_the_unchecked_paths(world):
+    """Four-letter words use it for reports that cannot run in steps."""
     paths = [f"{path}/child" for path in PATHS]
     assert visible_paths(world.single.node.reader, [*paths, "/d"], ()) == [paths[0], "/d"]
     assert world.loaded() < 2 * ENTRIES
 
 
-def test_an_activity_report(world):
-    """It hides the requests for the denied znode."""
+def test_an_activity_report_loads_long_acls_in_steps_and_hides_denied_znodes(world):
     world.native.call(rq.Admin(rq.ACTIVITY, {}))
     for path in (*PATHS, DENIED):
         world.native.call(get(path))
@@ -72,8 +71,10 @@ def test_an_activity_report(world):
 
 
 @pytest.mark.slow
-def test_a_page_of_history(world, monkeypatch):
-    """Ids still count toward its size, and hashes still need ADMIN under the latest ACL."""
+def test_a_page_of_history_loads_long_acls_in_steps(world, monkeypatch):
+    """ACL ids still count towards the page size, and hashes are shown only with ADMIN permission in
+    the latest ACL.
+    """
     former = [world.single.node.reader.acl(path)[0] for path in PATHS]
     former.append((*former[0][:ENTRIES], Acl(READ, "world", "anyone")))
     revisions = [world.native.call(rq.SetAcl("/d", acl, -1)).revision for acl in former]
@@ -85,8 +86,7 @@ def test_a_page_of_history(world, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_history_of_a_subtree(world):
-    """Every page makes progress."""
+def test_the_history_of_a_subtree_with_long_acls_makes_progress_on_every_page(world):
     until = world.single.node.reader.last_revision(PATHS[-1])
     listed, cursor = set(), [world.single.node.reader.last_revision("/d"), 0]
     while cursor:
@@ -102,7 +102,7 @@ def test_the_history_of_a_subtree(world):
 
 @pytest.mark.slow
 def test_the_lock_path_scan_takes_one_long_acl_per_batch(world):
-    """The rest of the batch is not skipped."""
+    """The remaining lock paths are handled in later batches."""
     reader, mode = world.single.node.reader, int(CreateMode.PERSISTENT_TTL)
     for path in PATHS:
         acl = reader.acl(path)[0]
@@ -113,8 +113,8 @@ def test_the_lock_path_scan_takes_one_long_acl_per_batch(world):
         assert not sweeper.is_scanning
 
 
-def test_a_lock_path_with_a_very_long_acl_is_kept(world):
-    """Its deletion would be encoded in one step."""
+def test_the_sweeper_keeps_an_idle_lock_path_with_a_very_long_acl(world):
+    """The command that deletes it would have to be encoded in one step."""
     reader, mode = world.single.node.reader, int(CreateMode.PERSISTENT_TTL)
     acl = reader.acl(DENIED)[0] + reader.acl(PATHS[0])[0]
     world.native.call(rq.SetAcl("/d", acl, -1))
@@ -123,8 +123,8 @@ def test_a_lock_path_with_a_very_long_acl_is_kept(world):
     assert [sweeper.deletions(reader, now_ms) for now_ms in (0, IDLE_MS)] == [[], []]
 
 
-def test_a_decision_is_repeated_if_grants_change_during_a_pause():
-    """A revoked grant must not decide a later reply."""
+def test_an_access_check_is_repeated_if_grants_change_between_its_steps():
+    """Otherwise a later reply could be based on a revoked grant."""
     identities = [("digest", "ann:x")]
 
     def decide(who):

@@ -1,4 +1,6 @@
-"""Short requests on znodes with more long ACLs than the server caches do little work per step."""
+"""Requests do little work per step even if their znodes have more long ACLs than the
+cache holds.
+"""
 
 from __future__ import annotations
 
@@ -31,26 +33,24 @@ pytestmark = pytest.mark.uncompiled
 
 @pytest.fixture
 def world(monkeypatch):
-    """None of its ACLs is cached."""
+    """A server with many long ACLs, none of them cached."""
     return World(monkeypatch)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("read", [zk.get, zk.exists, zk.children, zk.count])
-def test_single_reads(world, read):
-    """They are answered in order, and the ACL still decides."""
+def test_reads_load_long_acls_in_steps_and_are_answered_in_order(world, read):
     xids = world.zoo.send(*map(read, (*PATHS, DENIED, "/d")))
     world.settle()
     assert [it.xid for it in world.zoo.replies()] == xids
     assert [it.err for it in world.zoo.replies()] == [0] * 10 + [NoAuthError.code, 0]
 
 
-def test_a_count_continues_after_a_page_that_a_long_acl_has_ended(world):
-    """Such a page is shorter than its limit."""
+def test_a_descendant_count_continues_after_a_page_cut_short_by_a_long_acl(world):
     assert int.from_bytes(world.zoo.ok(zk.count("/d")).body) == 22
 
 
-def test_a_crowd_loads_an_acl_once(world):
+def test_concurrent_clients_share_one_load_of_a_long_acl(world):
     """A copy for each client would take gigabytes."""
     peers = [zk.zoo(world.single) for _ in range(20)]
     for peer in peers:
@@ -61,12 +61,14 @@ def test_a_crowd_loads_an_acl_once(world):
 
 
 def users(name, count):
-    """An ACL of about 50 bytes per entry that lets anyone pass."""
+    """An ACL of about 50 bytes per entry that allows everyone access."""
     return (*(Acl(ALL, "digest", f"{name}-{n}:{'x' * 36}") for n in range(count)), *OPEN)
 
 
-def test_requests_that_finish_each_others_loads_are_all_answered():
-    """Each ACL is evicted again before its own request has a turn."""
+def test_requests_complete_even_if_their_acls_are_evicted_before_they_resume():
+    """The step of one request can finish loading the ACL of another, and later loads then evict
+    that ACL.
+    """
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peers = [single.client() for _ in range(100)]
     for number, peer in enumerate(peers):
@@ -77,8 +79,8 @@ def test_requests_that_finish_each_others_loads_are_all_answered():
     assert [peer.reply(xid).code for peer, xid in zip(peers, xids, strict=True)] == [0] * 100
 
 
-def test_a_replay_catches_up_with_a_writer():
-    """The requests behind it wait until it has."""
+def test_a_replay_under_a_long_acl_catches_up_with_a_continuous_writer():
+    """Later requests of the connection wait for the replay."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     writer, watcher = single.client(), single.client()
     since = writer.call(rq.Create("/a", b"", users("a", 3_500), 0, 0)).revision
@@ -93,7 +95,7 @@ def test_a_replay_catches_up_with_a_writer():
     assert watcher.reply(xid).code == 0
 
 
-def test_a_multi_does_not_pause_between_a_load_and_its_check(tmp_path, monkeypatch):
+def test_a_multi_does_not_pause_between_loading_an_acl_and_checking_it(tmp_path, monkeypatch):
     """Reads can evict the ACL while a quota's subtree is counted."""
     log, measure, counts = Log(make_memory(tmp_path)), multi.measure_ahead, []
     log.apply(commands.raise_feature_level(2))
@@ -109,8 +111,10 @@ def test_a_multi_does_not_pause_between_a_load_and_its_check(tmp_path, monkeypat
     assert counts
 
 
-def test_the_message_of_a_failed_write_loads_no_long_acl(world):
-    """A delete checks only the parent's ACL. Figures are shown once the znode's own is cached."""
+def test_the_error_message_of_a_failed_write_loads_no_long_acl(world):
+    """A delete checks only the parent's ACL. The message includes the number of children only if
+    the znode's ACL is cached and allows READ.
+    """
     xids = world.native.send(*(rq.Delete(path, -1) for path in PATHS))
     world.single.run()
     assert [world.native.reply(xid).code for xid in xids] == [NotEmptyError.code] * 10
@@ -122,8 +126,8 @@ def test_the_message_of_a_failed_write_loads_no_long_acl(world):
         assert world.native.call(rq.Delete(path, -1)).body[0] == f"{path} {text}"
 
 
-def test_the_messages_of_one_batch_load_few_acls(monkeypatch):
-    """Each of these is short enough for one step."""
+def test_the_error_messages_of_one_batch_load_a_limited_number_of_acl_entries(monkeypatch):
+    """Each ACL alone is short enough to be loaded in one step."""
     single = Single(step_ms=ONE_STEP, feature_level=2)
     peer, paths = single.client(), [f"/{n}" for n in range(30)]
     for path in paths:
@@ -137,8 +141,8 @@ def test_the_messages_of_one_batch_load_few_acls(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("write", [rq.Delete(PATHS[0], -1), create(PATHS[0])])
-def test_failed_writes_that_read_long_records_end_their_batch(world, write):
-    """Each reads and verifies the whole record."""
+def test_failed_writes_that_read_long_records_are_applied_in_small_batches(world, write):
+    """Each such write reads and verifies the whole record."""
     writes = world.native.link.writes
     xids = world.native.send(*[write] * 40)
     world.single.run()
@@ -146,8 +150,10 @@ def test_failed_writes_that_read_long_records_end_their_batch(world, write):
     assert world.native.link.writes - writes >= 8
 
 
-def test_a_probe_overtakes_a_read_that_loads_an_acl(world):
-    """Also if the time slice is used up. The client would otherwise take the server for dead."""
+def test_a_liveness_probe_overtakes_a_read_that_loads_an_acl(world):
+    """Otherwise the client would consider the server dead. This holds even if the time slice is
+    used up.
+    """
     (read,) = world.native.send(get(PATHS[0]))
     use_up_slice(world.single)
     (probe,) = world.native.send(rq.Admin(rq.MEMBERS, {}))
@@ -156,22 +162,25 @@ def test_a_probe_overtakes_a_read_that_loads_an_acl(world):
     assert world.native.reply(read).code == 0
 
 
-def test_multi_read(world):
-    """It continues on a pinned tree."""
+def test_a_multi_read_loads_long_acls_in_steps(world):
     (xid,) = world.zoo.send(zk.multi_read(*map(zk.children, (*PATHS, DENIED))))
     world.settle()
     assert world.zoo.reply(xid).body.count(b"child") == 10
 
 
-def test_restored_watches(world):
-    """One request for ten such znodes caused an election."""
+def test_set_watches_loads_long_acls_in_steps(world):
+    """In one step, a request for ten such znodes can stall the server long enough for a leader
+    election.
+    """
     world.zoo.send(zk.set_watches(0, data=[*PATHS, DENIED]))
     world.settle()
     assert [it.path for it in world.zoo.events()] == PATHS
 
 
-def test_restored_watches_that_do_not_fire(world, monkeypatch):
-    """Their ACLs are not checked, but each lookup reads the whole record."""
+def test_set_watches_looks_up_znodes_with_long_acls_in_steps_even_if_no_watch_fires(
+    world, monkeypatch
+):
+    """The ACLs are not checked, but each lookup reads the whole record."""
     reader = world.single.node.reader
     lookups = count_calls(monkeypatch, type(reader), "stat")
     (xid,) = world.zoo.send(zk.set_watches(reader.revision, data=PATHS[:1] * 100))
@@ -181,8 +190,8 @@ def test_restored_watches_that_do_not_fire(world, monkeypatch):
     assert [it.path for it in world.zoo.events()] == PATHS[:1]
 
 
-def test_a_recursive_listing(world):
-    """It does not enter the denied znode, although a page ends there."""
+def test_a_recursive_listing_loads_long_acls_in_steps_and_skips_a_denied_subtree(world):
+    """A page ends exactly at the denied znode."""
     (xid,) = world.native.send(rq.ListWatch("/d", True, False))
     world.settle()
     listed = [it[0] for it in world.native.reply(xid).body[2]]
@@ -190,7 +199,7 @@ def test_a_recursive_listing(world):
 
 
 @pytest.mark.slow
-def test_a_listing_of_nested_long_acls(world):
+def test_a_recursive_listing_of_nested_znodes_with_long_acls_completes(world):
     """Every page begins at the root, and the ancestors' ACLs would evict each other."""
     nested = ["/n" * depth for depth in range(1, 11)]
     for path, model in zip(nested, PATHS, strict=True):
@@ -201,8 +210,7 @@ def test_a_listing_of_nested_long_acls(world):
     assert [it[0] for it in world.native.reply(xid).body[2]] == nested
 
 
-def test_a_shared_acl_of_usual_size_causes_no_pause():
-    """Nor does it end a page."""
+def test_a_shared_acl_of_usual_size_causes_no_extra_steps_or_pages():
     single, acl = (
         Single(step_ms=ONE_STEP),
         (*(Acl(ALL, "digest", f"{n}:{'x' * 28}") for n in range(10)), *OPEN),
@@ -214,8 +222,8 @@ def test_a_shared_acl_of_usual_size_causes_no_pause():
 
 
 @pytest.mark.parametrize("level", [2, INHERIT_LEVEL])
-def test_an_inherited_acl(monkeypatch, level):
-    """The create is short until its ACL is resolved. A later write does not overtake it."""
+def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, level):
+    """The request is small until its ACL is resolved."""
     world = World(monkeypatch, level)
     path, reader = f"{PATHS[0]}/new", world.single.node.reader
     xids = world.native.send(rq.Create(path, b"", INHERIT, 0, 0), put(path, b"x"))
@@ -226,7 +234,7 @@ def test_an_inherited_acl(monkeypatch, level):
 
 @pytest.mark.slow
 def test_single_writes_are_applied_once_and_in_order(world):
-    """Each is abandoned at its check and repeated."""
+    """Each write is aborted at its ACL check, and retried after the ACL has been loaded."""
     writes = [it for path in PATHS for it in (put("/d", b""), put(path, b"x"))]
     writes += [create(f"{path}/new") for path in PATHS]
     writes += [rq.Delete(f"{path}/child", -1) for path in (*PATHS, DENIED)]
@@ -242,8 +250,7 @@ def test_single_writes_are_applied_once_and_in_order(world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("last", "code"), [("/d", 0), (DENIED, TransactionError.code)])
-def test_a_multi_stays_atomic(world, last, code):
-    """It pauses between its operations."""
+def test_a_multi_stays_atomic_when_it_pauses_to_load_acls(world, last, code):
     (xid,) = world.native.send(rq.Multi(tuple(put(path, b"x") for path in (*PATHS, last))))
     world.settle()
     assert world.native.reply(xid).code == code
@@ -251,7 +258,7 @@ def test_a_multi_stays_atomic(world, last, code):
 
 
 @pytest.mark.slow
-def test_live_events(world):
+def test_live_events_load_long_acls_in_steps(world):
     """A data event needs the znode's ACL, and a children event the parent's."""
     for path in PATHS:
         world.zoo.ok(zk.add_watch(path, 0))
@@ -263,7 +270,7 @@ def test_live_events(world):
     assert [it.path for it in changes(world.native)] == [it.path for it in writes]
 
 
-def test_replayed_events(world):
+def test_replayed_events_load_long_acls_in_steps(world):
     """The latest ACL also hides the changes that preceded it."""
     world.native.send(rq.Watch("/d", 2, False, (world.single.store.machine.history_id, 1)))
     world.settle()

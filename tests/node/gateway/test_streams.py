@@ -1,4 +1,4 @@
-"""Streams that resume."""
+"""Watch streams: resuming, bookmarks, and ListWatch listings."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ if TYPE_CHECKING:
     from coord.model.events import Change
 
 
-def test_a_stream_for_one_event_resumes_for_one_event() -> None:
-    """The first that it has missed; else the next."""
+def test_a_resumed_one_shot_watch_fires_once_for_the_first_missed_or_next_change() -> None:
     single = Single()
     writer, reader = single.client(), single.client()
     seen = writer.call(create("/a")).revision
@@ -42,8 +41,12 @@ def test_a_stream_for_one_event_resumes_for_one_event() -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_listing_that_is_too_large_is_refused_unread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Gigabytes may lie below a path; without values none of them counts."""
+def test_a_too_large_listing_is_rejected_without_reading_its_values(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A subtree can hold gigabytes. Values do not count towards the limit if they are not
+    requested.
+    """
     client = Single().client()
     client.call(create("/a"))
     for name in "bcd":
@@ -61,8 +64,7 @@ def test_a_listing_that_is_too_large_is_refused_unread(monkeypatch: pytest.Monke
         ]  # fmt: skip
 
 
-def test_a_closed_directory_is_not_listed() -> None:
-    """As ``children`` refuses it. A recursive listing from above does not enter it."""
+def test_list_watch_denies_an_unreadable_directory_and_skips_it_in_a_recursive_listing() -> None:
     single = Single()
     client, stranger = single.client(), single.client()
     client.call(create("/a"))
@@ -80,7 +82,7 @@ def test_a_closed_directory_is_not_listed() -> None:
 
 
 def busy(single: Single, changes: int) -> tuple[int, int]:
-    """(history id, revision) before so many changes of /busy."""
+    """Change /busy ``changes`` times, and return the history id and the revision before that."""
     writer = single.client()
     seen = writer.call(create("/busy")).revision
     for _ in range(changes // 200):
@@ -91,15 +93,18 @@ def busy(single: Single, changes: int) -> tuple[int, int]:
 
 
 def told(peer: Peer) -> list[StreamPush]:
-    """What streams have told a client."""
+    """Return the stream messages that a client has received."""
     return [message for message in peer.link.received if isinstance(message, StreamPush)]
 
 
 @pytest.mark.slow
 @pytest.mark.uncompiled
-def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A slice in each turn of the loop, however many clients come back at once: reading it for each
-    of them held up a node for longer than an election takes."""
+def test_many_resumed_streams_share_one_read_of_the_history(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One slice is read per loop iteration. Reading the history for each client would stall the
+    server for longer than an election timeout.
+    """
     single = Single()
     seen = busy(single, 1_000)
     peers = [single.client() for _ in range(50)]
@@ -114,7 +119,7 @@ def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPa
             yield change
 
     monkeypatch.setattr(TreeReader, "changes_after", counted)
-    for number, peer in enumerate(peers):  # Each a little further than the one before.
+    for number, peer in enumerate(peers):  # Each resumes one revision later.
         path = "/busy" if number == 25 else "/quiet"
         peer.send(rq.Watch(path, 1, False, (seen[0], seen[1] + number)))
     assert read == 0
@@ -129,8 +134,8 @@ def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPa
     assert {told(peer)[-1].revision for peer in peers} == {single.node.reader.revision}
 
 
-def test_a_stream_that_is_cut_off_has_got_somewhere() -> None:
-    """It hears how far it is after each slice, also if none of it is for it."""
+def test_a_replay_sends_a_bookmark_after_a_slice_without_matching_changes() -> None:
+    """A client that is disconnected during the replay can then resume from a later revision."""
     single = Single()
     seen = busy(single, 1_000)
     peer = single.client()
@@ -147,10 +152,12 @@ def test_a_stream_that_is_cut_off_has_got_somewhere() -> None:
 
 
 @pytest.mark.uncompiled
-def test_who_hears_of_deleted_directories_is_decided_without_history(
+def test_events_of_deleted_directories_are_authorized_without_reading_history(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Reading it for each would take seconds where a transaction deletes hundreds."""
+    """Reading the history for each directory would take seconds if a transaction deletes
+    hundreds.
+    """
     single = Single()
     writer, watcher = single.client(), single.client()
     names = ["/a", "/b", "/c"]
@@ -177,7 +184,7 @@ def test_who_hears_of_deleted_directories_is_decided_without_history(
 
 
 @pytest.mark.uncompiled
-def test_bookmarks_examine_streams_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_streams_are_checked_for_due_bookmarks_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Busy streams count towards a step, and streams may close between steps."""
     single, count = Single(), streams.BOOKMARKS_AT_ONCE
     registry, idle_streams = single.node.registry, streams.idle_streams
@@ -206,7 +213,7 @@ def test_bookmarks_examine_streams_in_steps(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_stream_that_matches_only_unreadable_changes_gets_bookmarks() -> None:
-    """Without them its resume point fell out of the history while the client was connected."""
+    """Without bookmarks, its resume revision would be compacted while the client is connected."""
     single = Single()
     writer, hidden, shown = (single.client() for _ in range(3))
     writer.call(create("/a"))

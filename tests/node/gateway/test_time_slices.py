@@ -47,7 +47,6 @@ def scanned(monkeypatch):
 
 
 def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
-    """The log names the session, the request and the path, and the lag reaches the histogram."""
     single = Single()
     peer = single.client()
     fill(peer, 300)
@@ -75,8 +74,8 @@ def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
     ],
     ids=["acl", "multi"],
 )
-def test_every_slice_of_a_queued_read_names_its_session(read, named, caplog):
-    """Such reads share one job, whose warning gave only the kind of request."""
+def test_every_slow_slice_of_a_queued_read_is_logged_with_its_session(read, named, caplog):
+    """Queued reads share one job, so the job alone does not identify the session."""
     single = Single(feature_level=2)
     acl = (Acl(ALL, "world", "anyone"), *(Acl(ALL, "digest", f"{n:0200}:x") for n in range(2_000)))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
@@ -91,8 +90,8 @@ def test_every_slice_of_a_queued_read_names_its_session(read, named, caplog):
     assert all(it.items() >= expected.items() for it in logged)
 
 
-def test_reads_that_waited_for_a_round_are_served_in_slices():
-    """Confirming one round used to serve every waiting read of every connection at once."""
+def test_reads_that_waited_for_a_read_round_are_served_in_slices():
+    """One round confirms the waiting reads of all connections."""
     single = Single(step_ms=ONE_STEP)
     peers = [single.client() for _ in range(10)]
     sent = [peer.send(*[get("/", 0)] * 100) for peer in peers]
@@ -104,8 +103,10 @@ def test_reads_that_waited_for_a_round_are_served_in_slices():
         assert [reply.xid for reply in peer.link.received[1:]] == xids
 
 
-def test_a_herd_of_views_shares_one_listing(scanned, monkeypatch):
-    """Even while the group changes: each view gets a listing and then exactly what followed it."""
+def test_concurrent_list_watches_share_one_listing(scanned, monkeypatch):
+    """Although the directory changes meanwhile, each client gets a listing and then exactly the
+    later changes.
+    """
     single = Single()
     writer = single.client()
     names = fill(writer, 1_000, b"x")
@@ -128,8 +129,7 @@ def test_a_herd_of_views_shares_one_listing(scanned, monkeypatch):
     assert not single.store.tree.pins
 
 
-def test_a_shared_listing_shows_each_client_what_it_may_read():
-    """In either order of asking, and a change makes the next listing a new one."""
+def test_a_shared_listing_is_filtered_per_client_and_refreshed_after_a_change():
     single = Single(step_ms=ONE_STEP)
     owner, other = single.client(), Peer(single, "192.0.2.9:1")
     other.connect()
@@ -147,7 +147,7 @@ def test_a_shared_listing_shows_each_client_what_it_may_read():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch):
-    """Reading used to start over after each change, and then read everything in one step."""
+    """A change must not restart the read."""
     monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 40)
     monkeypatch.setattr("coord.node.gateway.reads.listings.CHUNK_NAMES", 2)
     single, dice = Single(step_ms=ONE_STEP), random.Random(seed)
@@ -180,7 +180,6 @@ def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch)
 
 
 def test_listing_slices_are_bounded_by_bytes(scanned):
-    """Children with large records make for fewer names per slice."""
     single = Single(step_ms=ONE_STEP)
     peer = single.client()
     names = fill(peer, 3_000, bytes(1_000))
@@ -208,8 +207,7 @@ def test_long_pages_and_multi_reads_are_read_in_slices(scanned):
     assert (single.store.machine.flushes, single.store.tree.pins) == (flushes, set())
 
 
-def test_deleted_values_are_not_read_unless_watched(monkeypatch):
-    """Deleting used to load every value, and so did resuming any stream afterwards."""
+def test_deleted_values_are_not_read_unless_a_watch_requests_values(monkeypatch):
     single = Single(step_ms=ONE_STEP)
     writer, deletes = large_values(single, 3)
     watcher, seen = single.client(), single.node.reader.revision
@@ -232,7 +230,9 @@ def test_deleted_values_are_not_read_unless_watched(monkeypatch):
 
 @pytest.mark.parametrize("by_itself", [False, True])
 def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
-    """A few megabytes per iteration, also if its own write waits for the events."""
+    """A few megabytes are sent per iteration, even if the reply to the watcher's own write waits
+    behind the events.
+    """
     single = Single(step_ms=ONE_STEP)
     writer, deletes = large_values(single, 8)
     watcher = writer if by_itself else single.client()
@@ -247,8 +247,8 @@ def test_a_watcher_of_values_gets_every_deleted_value(by_itself):
     assert changes(watcher)[-1].path == "/d/live"
 
 
-def test_a_large_value_reaches_a_crowd_in_slices():
-    """Each stream hears each change once and in order, live or from history."""
+def test_a_large_value_is_sent_to_many_watchers_in_slices():
+    """Each stream receives each change once and in order, live or from history."""
     single = Single(step_ms=ONE_STEP)
     writer = single.client()
     writer.call(create("/a"))
@@ -264,7 +264,7 @@ def test_a_large_value_reaches_a_crowd_in_slices():
 
 
 def test_a_flush_step_is_bounded_by_bytes(monkeypatch):
-    """It was bounded by 128 records, which can be 128 MB."""
+    """A limit of 128 records alone would allow 128 MB per step."""
     monkeypatch.setattr(write_behind, "EARLY_FLUSH_BYTES", 8 * MIB)
     single = Single(step_ms=ONE_STEP)
     writer = single.client()
@@ -318,7 +318,7 @@ def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
 
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
-    """Every server counts, so doing it in one step stalled them all."""
+    """Every server counts the subtree, so a single step would stall them all."""
     monkeypatch.setattr(quotas, "COUNTED_AT_ONCE", 50)
     single = Single(step_ms=ONE_STEP)
     peer = single.client()
@@ -342,7 +342,7 @@ def test_a_quota_counts_its_subtree_in_steps(in_transaction, monkeypatch):
 
 
 def test_the_watches_of_a_closed_connection_are_dropped_in_slices():
-    """A change that fires some of them meanwhile harms nobody."""
+    """A write fires some of the watches while they are being dropped."""
     single = Single(step_ms=ONE_STEP)
     peer, writer = zk.zoo(single), single.client()
     peer.ok(zk.set_watches(0, exist=[f"/{n}" for n in range(7_000)], persistent=["/0"]))
@@ -391,7 +391,9 @@ def test_ephemerals_are_sorted_a_page_at_a_time(monkeypatch):
 
 
 def test_heartbeats_do_not_wait_for_apply():
-    """A backlog of large commands used to look like a lost quorum, and clients were closed."""
+    """Otherwise a backlog of large commands would look like a lost quorum, and clients would be
+    disconnected.
+    """
     single = Single(step_ms=ONE_STEP)
     writer, idle = single.client(), single.client()
     single.node.driver.applier.run = lambda: None
@@ -405,7 +407,9 @@ def test_heartbeats_do_not_wait_for_apply():
 
 
 def test_a_busy_server_snapshots_without_flushing_in_one_step():
-    """The snapshot follows a flush in steps, and holds what was applied when it became due."""
+    """The snapshot follows a flush in steps, and contains the writes that were applied when it
+    became due.
+    """
     single = Single(step_ms=ONE_STEP)
     writer, snapshots = single.client(), single.store.snapshots
     due = writer.call(create("/a", MEGABYTE)).revision

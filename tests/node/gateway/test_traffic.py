@@ -1,4 +1,4 @@
-"""What is counted of a node's connections, and that counting is per read and write."""
+"""Packet and latency statistics of a server's connections."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from tests.support.node.single import Single, create, get, put
 
 @pytest.fixture
 def single() -> Single:
-    """A fresh node that leads itself."""
+    """A new single-server cluster."""
     return Single()
 
 
 def test_requests_and_replies_are_counted(single: Single) -> None:
-    """The handshake is one of each; what is in flight has been received and not sent."""
+    """The handshake counts as one request and one reply."""
     client = single.client()
     client.send(create("/a"), put("/a", b"1"), get("/a"))
     traffic = client.conn.traffic
@@ -27,7 +27,7 @@ def test_requests_and_replies_are_counted(single: Single) -> None:
 
 
 def test_an_event_counts_as_sent(single: Single) -> None:
-    """As in ZooKeeper, where it is a packet."""
+    """ZooKeeper also counts an event as a sent packet."""
     client = single.client()
     client.call(create("/a"))
     client.call(get("/a", watch=True))
@@ -37,8 +37,7 @@ def test_an_event_counts_as_sent(single: Single) -> None:
     assert client.conn.traffic.sent == before + 2
 
 
-def test_totals_outlive_their_connections(single: Single) -> None:
-    """A client that leaves takes nothing with it."""
+def test_totals_include_closed_connections(single: Single) -> None:
     first, second = single.client(), single.client()
     first.call(create("/a"))
     before = single.node.gateway.traffic.totals(single.node.gateway.connections)
@@ -48,8 +47,7 @@ def test_totals_outlive_their_connections(single: Single) -> None:
     assert second.conn.traffic.received == 1
 
 
-def test_latency_lasts_until_the_reply_leaves(single: Single) -> None:
-    """A write that waits for the disk for 40 ms took 40 ms; one answered at once none."""
+def test_latency_is_measured_until_the_reply_is_sent(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     single.pass_ms(100)
@@ -68,8 +66,8 @@ def test_latency_lasts_until_the_reply_leaves(single: Single) -> None:
     assert single.node.gateway.traffic.latencies.max == 40
 
 
-def test_one_request_is_timed_at_a_time_and_one_begins_per_tick(single: Single) -> None:
-    """However many are asked for: the clock is not read for each of them."""
+def test_latency_is_sampled_at_most_once_per_tick(single: Single) -> None:
+    """This avoids reading the clock for every request."""
     client = single.client()
     client.call(create("/a"))
     single.pass_ms(100)
@@ -83,8 +81,7 @@ def test_one_request_is_timed_at_a_time_and_one_begins_per_tick(single: Single) 
     assert client.conn.traffic.latencies.count == before + 2
 
 
-def test_the_last_request_is_known_by_its_kind_and_revision(single: Single) -> None:
-    """For whoever asks what a client is doing."""
+def test_the_type_revision_and_time_of_the_last_request_are_recorded(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     single.pass_ms(100)
@@ -97,8 +94,7 @@ def test_the_last_request_is_known_by_its_kind_and_revision(single: Single) -> N
     assert traffic.opened_wall_ms > 1_700_000_000_000
 
 
-def test_a_reset_of_connections_leaves_the_totals(single: Single) -> None:
-    """And one of the totals leaves the connections."""
+def test_connection_counters_and_totals_are_reset_independently(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     gateway = single.node.gateway
@@ -120,8 +116,7 @@ def test_a_reset_of_connections_leaves_the_totals(single: Single) -> None:
     assert gateway.traffic.totals(gateway.connections) == (1, 1)
 
 
-def test_a_reset_while_a_request_is_timed_forgets_it(single: Single) -> None:
-    """Its time began before the reset."""
+def test_a_reset_discards_the_latency_sample_of_a_request_in_flight(single: Single) -> None:
     client = single.client()
     client.call(create("/a"))
     single.pass_ms(100)

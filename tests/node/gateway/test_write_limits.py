@@ -1,4 +1,6 @@
-"""What ZooKeeper accepts is accepted from feature level 2 on, and refused clearly before."""
+"""Writes that ZooKeeper accepts succeed from feature level 2 on, and get a clear error at
+level 1.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,9 @@ def hits(single):
 
 
 def test_long_names_are_listed_while_the_directory_changes():
-    """The cached list and native pages use the order of keys, which here is not that of names."""
+    """The cached list and native pages are ordered by key, which for long names differs from the
+    order of the names.
+    """
     single = Single(feature_level=2)
     peer, native = zoo(single), single.client()
     names = {STEM[:size] for size in range(468, 481)} | {f"{STEM}{n}" for n in range(300)}
@@ -75,8 +79,8 @@ def test_a_page_of_long_names_fits_the_frame_of_a_released_client():
 
 
 @pytest.mark.parametrize(("level", "expected"), [(1, bytes(4)), (2, NULL)])
-def test_null_data(level, expected):
-    """Null over ZooKeeper's protocol, empty over the native one and in a mixed cluster."""
+def test_null_data_is_returned_only_to_zookeeper_clients_at_feature_level_2(level, expected):
+    """Otherwise the value is returned as empty."""
     single = Single(feature_level=level)
     peer = zoo(single)
     peer.ok(create("/a", None))
@@ -91,8 +95,8 @@ def test_null_data(level, expected):
 
 
 @pytest.mark.parametrize(("level", "is_reaped"), [(1, False), (2, True)])
-def test_sequential_container(level, is_reaped):
-    """A mixed cluster creates a persistent znode, as release 0.1.0 does."""
+def test_an_empty_sequential_container_is_deleted_only_at_feature_level_2(level, is_reaped):
+    """At level 1 it is created as a persistent znode, as in release 0.1.0."""
     single = Single(feature_level=level)
     peer = zoo(single)
     peer.ok(create("/d"))
@@ -104,8 +108,8 @@ def test_sequential_container(level, is_reaped):
     assert (peer.call(get("/d/c0000000000")).err == -101) is is_reaped
 
 
-def test_a_mixed_cluster_refuses_long_names_before_the_log():
-    """Release 0.1.0 would stop at a key that LMDB cannot hold. Later writes are not held up."""
+def test_long_names_are_rejected_at_feature_level_1():
+    """A server of release 0.1.0 would stop when it applied a key that is too long for LMDB."""
     single = Single(feature_level=1)
     native, path = single.client(), f"/{STEM}x"
     for request in (rq.Create(path, b"", OPEN, 0, 0), rq.Set(path, b"", -1), rq.Delete(path, -1)):
@@ -121,15 +125,15 @@ def test_a_mixed_cluster_refuses_long_names_before_the_log():
 
 
 @pytest.mark.parametrize(("level", "granted_ms"), [(1, 240_000), (2, 3_600_000)])
-def test_long_session_timeout(level, granted_ms):
-    """A leader of release 0.1.0 cannot track a longer one."""
+def test_session_timeouts_above_four_minutes_need_feature_level_2(level, granted_ms):
+    """A leader of release 0.1.0 cannot track a longer timeout."""
     single = Single(feature_level=level, session_timeout_ms_max=SESSION_TIMEOUT_MS_CEILING)
 
     assert Peer(single).connect(timeout_ms=3_600_000).body[3] == granted_ms
 
 
-def test_each_refusal_is_counted_and_the_first_is_logged(caplog):
-    """The operator learns which setting to raise, even if the client hides the error."""
+def test_each_rejection_by_a_limit_is_counted_and_the_first_is_logged(caplog):
+    """The log shows the operator which setting to raise, even if the client hides the error."""
     limits = {"sessions_max": 1, "ephemerals_per_session_max": 2, "watches_per_connection_max": 1}
     single = Single(feature_level=2, **limits)
     peer = zoo(single)
@@ -148,7 +152,7 @@ def test_each_refusal_is_counted_and_the_first_is_logged(caplog):
 
 
 @pytest.mark.slow
-def test_fixed_limits_are_counted_too():
+def test_rejections_by_non_configurable_limits_are_counted():
     """A malformed ACL has the same error code as a long one, but is not counted."""
     single = Single(feature_level=2)
     peer = zoo(single, request_bytes_max=4 * MIB)
@@ -162,8 +166,8 @@ def test_fixed_limits_are_counted_too():
 
 
 @pytest.mark.parametrize(("name", "acl"), [("n" * 70_000, jute.OPEN), ("n", LARGE_ACL)], ids="ab")
-def test_a_path_or_an_acl_above_64_kib(name, acl):
-    """Both lengths had 16 bits. The znode is written, listed, counted and found in history."""
+def test_a_znode_with_a_path_or_acl_above_64_kib_can_be_written_and_read(name, acl):
+    """These lengths do not fit in a 16-bit field."""
     single = Single(feature_level=2)
     peer, native, path = zoo(single), single.client(), f"/d/{name}"
     peer.ok(multi(create("/d"), create(path, b"one", acl=acl), create(f"{path}/child", b"two")))
@@ -201,8 +205,10 @@ def test_a_ttl_znode_with_a_long_path_expires():
 @pytest.mark.parametrize(
     ("level", "mib", "is_accepted"), [(2, 4, False), (2, 8, True), (1, 8, False)]
 )
-def test_the_size_of_a_multi_is_a_setting(level, mib, is_accepted):
-    """Each set stores the ACL twice. A mixed cluster keeps the 4 MiB of release 0.1.0."""
+def test_multi_bytes_max_limits_the_size_of_a_multi(level, mib, is_accepted):
+    """Each set stores the ACL twice. At feature level 1, the limit stays at the 4 MiB of release
+    0.1.0.
+    """
     single = Single(feature_level=level, multi_bytes_max=mib * MIB)
     peer = zoo(single)
     peer.ok(create("/a", acl=[(31, "sasl", "n" * 50_000), *jute.OPEN]))
@@ -225,7 +231,7 @@ def test_a_multi_creates_several_quotas():
 
 
 @pytest.mark.parametrize("level", [1, 2])
-def test_a_name_above_uffff_is_invalid_unless_it_is_stored(level):
+def test_a_name_above_uffff_is_invalid_for_zookeeper_clients_unless_the_znode_exists(level):
     """ZooKeeper validates the path of setData, setACL and check before it looks for the znode."""
     single = Single(feature_level=level)
     peer, native, path = zoo(single), single.client(), "/\U0001f4c8"
@@ -250,7 +256,7 @@ def test_a_name_above_uffff_is_invalid_unless_it_is_stored(level):
         (create(f"{QUOTA}/zookeeper_limits"), -102),
     ],
 )
-def test_an_operation_behind_ordinary_ones_is_still_checked(last, code):
+def test_an_invalid_operation_at_the_end_of_a_multi_is_rejected(last, code):
     """Only the gateway makes these checks, and it skips them for a multi that needs none."""
     peer = zoo(Single(feature_level=2, ephemerals_per_session_max=1))
     peer.ok(create("/a", flags=EPHEMERAL))

@@ -38,9 +38,10 @@ def revision_of(peer, xid):
 
 
 @pytest.mark.slow
-def test_results_not_acknowledged_are_bounded_in_bytes() -> None:
-    """Every node keeps them in memory: transactions are Overloaded until they are acknowledged,
-    also on the session's next connection."""
+def test_unacknowledged_results_are_limited_in_bytes() -> None:
+    """Every server keeps them in memory. Further transactions get Overloaded until the client
+    acknowledges the results, even after it reconnects.
+    """
     single = Single()
     client = single.client()
     opened = client.link.received[0]
@@ -65,8 +66,8 @@ def test_results_not_acknowledged_are_bounded_in_bytes() -> None:
     assert second.reply(again).code == 0
 
 
-def test_pipelines_of_small_writes_fill_the_window_by_their_number():
-    """Another client's write waited behind a thousand of them, for about 100 ms."""
+def test_the_window_limits_the_number_of_pipelined_small_writes():
+    """Otherwise another client's write would wait about 100 ms behind a thousand of them."""
     single = Single()
     floods, small = [single.client() for _ in range(5)], single.client()
     start = small.call(create("/a")).revision
@@ -82,8 +83,7 @@ def test_pipelines_of_small_writes_fill_the_window_by_their_number():
     [zk.create("/" + "x" * 600_000), zk.create("/a", acl=LARGE_ACL)],
     ids=["path", "ACL"],
 )
-def test_paths_and_acls_make_a_write_large(heavy):
-    """Eight writes of a megabyte each passed as small ones."""
+def test_paths_and_acls_count_towards_the_size_of_a_write(heavy):
     single = Single(feature_level=2)
     zk.zoo(single).send(*[heavy] * 4)
 
@@ -91,7 +91,7 @@ def test_paths_and_acls_make_a_write_large(heavy):
 
 
 def test_queued_connections_are_admitted_in_the_order_of_their_arrival(single):
-    """Sizes do not matter. The sockets that went unread meanwhile are read again."""
+    """The sizes of the writes do not matter. Sockets that were paused meanwhile are resumed."""
     peers = open_sessions(single, 40)[::-1]
     fill_window(single)
     sent = [
@@ -114,8 +114,8 @@ def test_queued_connections_are_admitted_in_the_order_of_their_arrival(single):
     [put("/a", MEGABYTE), rq.Multi((put("/a", b""),) * 1_000)],
     ids=["large values", "long transactions"],
 )
-def test_a_small_write_does_not_queue_behind_a_flood(single, heavy, step_ms):
-    """Heavy writers take turns, in order and without errors, and the small write passes them."""
+def test_a_small_write_overtakes_the_queued_large_writes_of_other_clients(single, heavy, step_ms):
+    """The clients with large writes take turns, and the writes of each succeed in order."""
     small, *floods = open_sessions(single, 4)
     start, window = single.node.reader.revision, single.node.gateway.window
     single.hands.step_ms = step_ms
@@ -133,7 +133,7 @@ def test_a_small_write_does_not_queue_behind_a_flood(single, heavy, step_ms):
     assert (window.writes_in_flight, window.bytes_in_flight) == (0, 0)
 
 
-def test_only_the_first_small_writes_of_a_connection_are_exempt(single):
+def test_only_the_first_small_writes_of_a_connection_bypass_a_full_window(single):
     """The others wait, and so does a small write behind a larger one of its session."""
     pipeline, mixed = open_sessions(single, 2)
     fill_window(single)
@@ -148,8 +148,8 @@ def test_only_the_first_small_writes_of_a_connection_are_exempt(single):
         assert revisions == sorted(revisions)
 
 
-def test_a_short_transaction_is_exempt_and_a_long_one_is_not(single):
-    """Locks are taken and released with short ones."""
+def test_a_short_transaction_bypasses_a_full_window_and_a_long_one_waits(single):
+    """Locks are acquired and released with short transactions."""
     short, long = open_sessions(single, 2)
     fill_window(single)
 
@@ -159,8 +159,8 @@ def test_a_short_transaction_is_exempt_and_a_long_one_is_not(single):
     assert (len(short.conn.in_flight), len(long.conn.in_flight)) == (1, 0)
 
 
-def test_a_small_write_follows_a_large_one_of_its_session_at_once(single):
-    """Such as the release of a lock."""
+def test_a_small_write_is_proposed_while_a_large_one_of_its_session_is_in_flight(single):
+    """The small write could be the release of a lock."""
     peer = fill_window(single)
 
     peer.send(SMALL)
@@ -187,7 +187,6 @@ def test_handshakes_closes_and_reads_do_not_wait_for_the_window(single):
 @pytest.mark.parametrize("step_ms", [0, ONE_STEP])
 @pytest.mark.parametrize("other", [SMALL, MEDIUM], ids=["small", "medium"])
 def test_a_stream_of_smaller_writes_does_not_starve_a_large_one(single, other, step_ms):
-    """Their clients never let their pipelines run empty."""
     large, *peers = open_sessions(single, 11)
     single.hands.step_ms = step_ms
 
@@ -210,8 +209,8 @@ def test_a_stream_of_smaller_writes_does_not_starve_a_large_one(single, other, s
 
 
 @pytest.mark.parametrize("later", [zk.put("/a", b"last"), zk.CLOSE], ids=["write", "close"])
-def test_the_parts_of_a_write_are_not_overtaken_by_its_session(single, later):
-    """The later request would reach the log first, and have to be sent again."""
+def test_a_later_request_does_not_overtake_the_parts_of_its_sessions_large_write(single, later):
+    """Otherwise the later request would reach the log first and would have to be resent."""
     peer = zk.roomy_client(single)
     (first,) = peer.send(zk.put("/a", zk.VALUE))
     until(single, lambda: peer.conn.in_flight)
@@ -231,7 +230,9 @@ def test_the_parts_of_a_write_are_not_overtaken_by_its_session(single, later):
 def test_at_a_hard_limit_native_writes_are_refused_and_zookeeper_writes_wait(
     single, monkeypatch, limit, value
 ):
-    """Exempt writes count towards it. A refused write can be repeated under the same number."""
+    """Small writes that bypass the window count towards the hard limit. A refused write can be
+    retried with the same sequence number.
+    """
     monkeypatch.setattr(f"coord.node.gateway.writes.window.{limit}", value)
     (refused, *peers), zoo = open_sessions(single, 6), zk.zoo(single)
     for peer in peers:
@@ -247,8 +248,8 @@ def test_at_a_hard_limit_native_writes_are_refused_and_zookeeper_writes_wait(
     assert refused.call(SMALL).code == 0
 
 
-def test_the_disk_is_checked_again_when_a_queued_write_is_admitted(single):
-    """The refusal keeps its place among the replies, and a delete behind it still passes."""
+def test_disk_space_is_checked_again_when_a_queued_write_is_admitted(single):
+    """The error is sent in request order, and a later delete still succeeds."""
     peer = zk.zoo(single)
     peer.ok(zk.create("/old"))
     fill_window(single)
@@ -264,8 +265,7 @@ def test_the_disk_is_checked_again_when_a_queued_write_is_admitted(single):
 
 
 @pytest.mark.parametrize("ending", ["lost", "close"])
-def test_a_connection_that_ends_in_the_queue_leaves_it(single, ending):
-    """Its queued write is dropped, nothing overtakes that write, and the queue moves on."""
+def test_a_disconnect_drops_the_connections_queued_writes_and_unblocks_the_queue(single, ending):
     gone, next_in_queue = open_sessions(single, 2)
     fill_window(single)
     gone.send(create("/proposed"), create("/queued", bytes(20_000)), create("/behind"))
@@ -281,8 +281,10 @@ def test_a_connection_that_ends_in_the_queue_leaves_it(single, ending):
     assert (window.writes_in_flight, window.bytes_in_flight) == (0, 0)
 
 
-def test_waiting_medium_writes_and_a_close_survive_a_hang_up(single):
-    """They cannot stay in the queue without their connection."""
+def test_queued_medium_writes_and_a_close_are_applied_after_a_disconnect(single):
+    """They are proposed at the disconnect, because they cannot stay queued without their
+    connection.
+    """
     peer = single.client()
     fill_window(single)
     peer.send(*[put("/a", bytes(15_000))] * 15, put("/a", bytes(14_000)), rq.Close())
@@ -294,8 +296,7 @@ def test_waiting_medium_writes_and_a_close_survive_a_hang_up(single):
     assert single.store.machine.sessions.get(peer.conn.session) is None
 
 
-def test_a_client_may_hang_up_behind_its_own_pipeline_and_a_close(single):
-    """Its writes are applied, and its session does not wait to expire."""
+def test_a_write_and_a_close_behind_a_large_write_are_applied_after_a_disconnect(single):
     peer = single.client()
     peer.send(put("/a", MEGABYTE), put("/a", bytes(14_000)), rq.Close())
     assert peer.conn.waiting
@@ -308,8 +309,8 @@ def test_a_client_may_hang_up_behind_its_own_pipeline_and_a_close(single):
 
 
 @pytest.mark.uncompiled
-def test_the_room_of_a_connection_that_has_ended_is_free_again(single):
-    """Its write never reached the log, so no result makes the queue move."""
+def test_a_disconnect_frees_the_window_capacity_of_its_lost_write(single):
+    """The write never reached the log, so no result would ever advance the queue."""
     queued = single.client()
     gone = fill_window(single)
     (xid,) = queued.send(MEDIUM)

@@ -1,4 +1,4 @@
-"""What a ZooKeeper client reads just after another server has acknowledged a write."""
+"""Freshness of a ZooKeeper client's reads just after another server has acknowledged a write."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Scene:
         self.reader.ok(create("/own", flags=EPHEMERAL))
 
     def write_unapplied(self, *writes):
-        """Make writes that the reader's server has, and is slow to apply."""
+        """Commit writes that the reader's server receives but does not apply yet."""
         self.far.stop_applying()
         for write in writes:
             self.writer.ok(write)
@@ -155,7 +155,7 @@ def test_a_read_waits_for_the_last_write_that_preceded_it_and_for_no_later_one()
     assert scene.reader.reply(xid).reader().buffer() == b"2"
 
 
-def test_a_server_that_lags_delays_one_read_briefly_and_then_none():
+def test_a_lagging_server_delays_only_the_first_read():
     """Its disk may be slow, or the leader far away. Once it has caught up, reads wait again."""
     scene = Scene()
     scene.write_unapplied(put("/a", b"new"))
@@ -171,7 +171,7 @@ def test_a_server_that_lags_delays_one_read_briefly_and_then_none():
     assert not scene.is_answered_at_once(get("/a"))
 
 
-def test_each_read_has_a_limit_although_earlier_entries_get_applied():
+def test_each_read_waits_up_to_the_full_time_limit_after_earlier_entries_are_applied():
     scene = Scene()
     scene.write_unapplied(put("/a", b"1"))
     scene.reader.send(get("/a"))
@@ -183,7 +183,6 @@ def test_each_read_has_a_limit_although_earlier_entries_get_applied():
 
 
 def test_a_write_that_never_commits_delays_reads_only_once():
-    """The leader falls silent after it has sent the entry."""
     scene = Scene()
     leader = scene.trio.leader
     writer = zoo(leader)
@@ -199,16 +198,18 @@ def test_a_write_that_never_commits_delays_reads_only_once():
 @pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, {"multi_bytes_max": 2**27}])
 @pytest.mark.parametrize("write", LONG_WRITES)
-def test_a_write_with_a_long_list_is_not_examined(write, settings):
-    """Decoding it would block the event loop. The setting adds a field to a transaction."""
+def test_a_read_does_not_wait_for_a_write_with_a_long_operation_list_or_acl(write, settings):
+    """Decoding the write to find its paths would block the event loop. A custom multi_bytes_max
+    adds a field to the encoded transaction.
+    """
     scene = Scene(**settings)
     scene.write_unapplied(LONG_WRITES[write])
 
     assert scene.is_answered_at_once(exists("/new"))
 
 
-def test_reads_wait_again_after_a_new_leader_has_shortened_the_log():
-    """The discarded entries counted as a backlog until the log had regained its length."""
+def test_reads_wait_again_after_a_new_leader_has_truncated_the_log():
+    """The discarded entries must not count as a backlog, which would disable the waiting."""
     scene = Scene()
     trio, deposed = scene.trio, scene.trio.leader
     writer, reader = zoo(deposed), zoo(deposed)
@@ -231,7 +232,9 @@ def test_reads_wait_again_after_a_new_leader_has_shortened_the_log():
 
 @pytest.mark.parametrize("change", ["descendants", "ephemerals"])
 def test_the_pending_changes_are_not_searched_once_the_time_slice_is_over(change):
-    """These reads are compared with every change, so a pipeline would block the event loop."""
+    """A descendant count or getEphemerals is compared with every pending change, so a pipeline of
+    them would block the event loop.
+    """
     scene, (write, read) = Scene(), CHANGES[change]
     scene.write_unapplied(write)
     assert scene.far.node.scheduler.has_time()
@@ -258,7 +261,7 @@ def test_later_requests_keep_their_order_behind_a_waiting_read():
     assert [replies[at].reader().buffer() for at in (0, 3)] == [b"new", b"own"]
 
 
-def test_a_client_may_leave_while_its_read_waits():
+def test_a_disconnect_during_a_waiting_read_does_not_affect_other_readers():
     scene = Scene()
     other = zoo(scene.far)
     scene.write_unapplied(put("/a", b"new"))
@@ -271,8 +274,8 @@ def test_a_client_may_leave_while_its_read_waits():
     assert other.reply(xid).reader().buffer() == b"new"
 
 
-def test_a_watcher_hears_of_a_burst_without_time_passing_or_its_servers_acknowledgement():
-    """A distant observer's acknowledgement takes a round trip."""
+def test_a_watch_on_a_follower_fires_without_a_timer_or_the_followers_acknowledgement():
+    """Waiting for the acknowledgement of a distant observer would add a round trip."""
     scene = Scene()
     scene.reader.ok(get("/a", watch=True))
     scene.far.drops = (AppendAccepted,)
@@ -317,8 +320,10 @@ def test_linearizable_reads_add_nothing_to_the_log():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("allows_read_only", [False, True])
-def test_without_a_leader_a_linearizable_read_ends_with_its_connection(allows_read_only):
-    """A client that then accepts read-only mode has asked for what the server has."""
+def test_without_a_leader_a_linearizable_read_gets_no_reply_and_is_disconnected(allows_read_only):
+    """A client that then reconnects in read-only mode accepts stale data, so its reads
+    are served.
+    """
     scene = Scene(linearizable_reads=True, read_only=allows_read_only)
     for server in scene.trio.servers:
         server.drops = (object,)

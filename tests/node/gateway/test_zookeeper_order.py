@@ -1,6 +1,4 @@
-"""What ZooKeeper's clients rely on: one reply each, in order, and an answer at every limit that
-they survive.
-"""
+"""ZooKeeper clients get one reply per request, in order, even when a limit is reached."""
 
 from __future__ import annotations
 
@@ -48,12 +46,11 @@ from tests.support.zookeeper import jute
 
 @pytest.fixture
 def single() -> Single:
-    """A fresh node that leads itself."""
+    """A new single-server cluster."""
     return Single()
 
 
 def test_replies_come_in_the_order_of_requests(single: Single) -> None:
-    """Whatever is asked in one read: writes, reads, barriers, refusals, questions."""
     peer = zoo(single)
     xids = peer.send(
         create("/a", b"0"),
@@ -79,7 +76,6 @@ def test_replies_come_in_the_order_of_requests(single: Single) -> None:
 
 
 def test_a_read_sees_exactly_the_writes_before_it(single: Single) -> None:
-    """The writes of one session take effect in order, and reads stand between them."""
     peer = zoo(single)
     peer.ok(create("/a"))
     xids = peer.send(put("/a", b"1"), get("/a"), put("/a", b"2"), get("/a"), put("/a", b"3"))
@@ -92,7 +88,7 @@ def test_a_read_sees_exactly_the_writes_before_it(single: Single) -> None:
 
 
 def test_the_zxid_of_a_reply_is_that_of_its_write_or_of_the_state_read(single: Single) -> None:
-    """Clients remember it as what they have seen."""
+    """Clients store it as their last seen zxid."""
     peer = zoo(single)
     made = peer.ok(create("/a"))
     changed = peer.ok(put("/a", b"1"))
@@ -103,8 +99,8 @@ def test_the_zxid_of_a_reply_is_that_of_its_write_or_of_the_state_read(single: S
     assert peer.ok(sync("/")).zxid >= changed.zxid
 
 
-def test_a_write_refused_is_none(single: Single) -> None:
-    """It takes its number all the same: later ones are not held up by it."""
+def test_a_failed_write_does_not_block_later_writes(single: Single) -> None:
+    """A failed write still consumes its sequence number."""
     peer = zoo(single)
     assert peer.call(put("/no", b"")).err == -101
     assert peer.ok(create("/a")).err == 0
@@ -112,9 +108,12 @@ def test_a_write_refused_is_none(single: Single) -> None:
     assert peer.ok(put("/a", b"")).err == 0
 
 
-def test_more_writes_than_a_native_session_may_have_open(single: Single) -> None:
-    """A reply that was written counts as received: nothing is kept for a client that cannot ask
-    for it again."""
+def test_a_thousand_pipelined_writes_succeed_and_their_results_are_not_retained(
+    single: Single,
+) -> None:
+    """This exceeds the in-flight limit of a native session. A ZooKeeper client cannot request a
+    result again, so a sent reply counts as acknowledged.
+    """
     peer = zoo(single)
     peer.ok(create("/a"))
     xids = peer.send(*(put("/a", b"") for _ in range(1_000)))
@@ -127,8 +126,7 @@ def test_more_writes_than_a_native_session_may_have_open(single: Single) -> None
 
 
 @pytest.mark.uncompiled
-def test_a_sync_waits_for_a_quorum(single: Single) -> None:
-    """As a real barrier, and what comes behind it waits with it."""
+def test_a_sync_and_the_requests_after_it_wait_for_a_quorum(single: Single) -> None:
     peer = zoo(single)
     peer.ok(create("/a"))
     answered = len(peer.replies())
@@ -142,11 +140,11 @@ def test_a_sync_waits_for_a_quorum(single: Single) -> None:
     assert [it.xid for it in peer.replies()[answered:]] == xids
 
 
-# --- what cannot be taken -------------------------------------------------------------------------
+# --- invalid input --------------------------------------------------------------------------------
 
 
 def test_an_unknown_operation_is_answered_in_order_and_ends_the_connection(single: Single) -> None:
-    """What stood before it is answered, what comes behind it is dropped."""
+    """Earlier requests are answered, and later ones are dropped."""
     peer = zoo(single)
     xids = peer.send(create("/a"), get("/a"), UNKNOWN, create("/b"), exists("/c", watch=True))
     single.run()
@@ -161,8 +159,10 @@ def test_an_unknown_operation_is_answered_in_order_and_ends_the_connection(singl
     assert single.node.registry.counts().watches == 0
 
 
-def test_nothing_of_a_read_is_served_behind_the_end(single: Single) -> None:
-    """Even if all of it could be answered at once: nobody would drop the watches."""
+def test_requests_after_an_unknown_operation_are_dropped_and_set_no_watch(
+    single: Single,
+) -> None:
+    """They could be answered immediately, but their watches would never be removed."""
     peer = zoo(single)
     peer.send(UNKNOWN, exists("/a", watch=True), create("/a"), PING, sync("/"), WHO_AM_I)
     single.run()
@@ -172,8 +172,8 @@ def test_nothing_of_a_read_is_served_behind_the_end(single: Single) -> None:
     assert single.node.gateway.window.writes_in_flight == 0
 
 
-def test_a_broken_stream_is_closed(single: Single) -> None:
-    """Without a word: nobody knows what the next bytes would mean."""
+def test_an_invalid_frame_length_closes_the_connection_without_a_reply(single: Single) -> None:
+    """The following bytes cannot be parsed."""
     peer = zoo(single)
     peer.feed(b"\xff\xff\xff\xff" + bytes(100))
 
@@ -182,8 +182,7 @@ def test_a_broken_stream_is_closed(single: Single) -> None:
 
 
 @pytest.mark.parametrize("head", [b"\0\0\0\x01\0", jute.frame(bytes(9)), b"\0\0\0\0"])
-def test_a_handshake_that_is_none_is_closed(single: Single, head: bytes) -> None:
-    """Before there is anything to lose."""
+def test_a_malformed_handshake_closes_the_connection(single: Single, head: bytes) -> None:
     peer = ZooPeer(single)
     peer.feed(head)
 
@@ -195,9 +194,12 @@ def test_a_handshake_that_is_none_is_closed(single: Single, head: bytes) -> None
 
 
 @pytest.mark.uncompiled
-def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is no answer that says *later* in this protocol. They wait and go on in
-    order once there is room; native clients are refused meanwhile."""
+def test_zookeeper_writes_wait_at_the_servers_limit_on_writes_in_flight(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """ZooKeeper's protocol has no error that means "retry later". Native clients get Overloaded
+    instead.
+    """
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 3)
     peers = [zoo(single) for _ in range(3)]
     native = single.client()
@@ -224,10 +226,12 @@ def test_a_full_node_lets_writes_wait(single: Single, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.uncompiled
-def test_who_waits_for_room_is_not_taken_for_dead(
+def test_sessions_do_not_expire_while_their_writes_wait_for_the_window(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The pings of the first in the queue are answered. The others are not read meanwhile."""
+    """The first connections in the queue get replies to their pings. The sockets of the others are
+    paused.
+    """
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 0)
     peers = [zoo(single) for _ in range(50)]
     xids = [peer.send(create(f"/{number}"))[0] for number, peer in enumerate(peers)]
@@ -250,10 +254,10 @@ def test_who_waits_for_room_is_not_taken_for_dead(
 
 
 @pytest.mark.uncompiled
-def test_who_reads_many_replies_slowly_is_not_taken_for_dead(
+def test_the_session_of_a_client_that_reads_many_replies_slowly_does_not_expire(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With so many open requests its pings are not read either."""
+    """With so many pending requests, the socket is paused and its pings are not read."""
     monkeypatch.setattr("coord.node.gateway.dispatch.REPLY_BURST_BYTES", 0)
     peer, gateway = zoo(single), single.node.gateway
     write = peer.link.write
@@ -275,10 +279,9 @@ def test_who_reads_many_replies_slowly_is_not_taken_for_dead(
 
 
 @pytest.mark.uncompiled
-def test_who_leaves_while_it_waits_is_forgotten(
+def test_a_queued_write_is_dropped_when_its_client_disconnects(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing of it is written later."""
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 0)
     peer = zoo(single)
     peer.send(create("/a"))
@@ -290,7 +293,7 @@ def test_who_leaves_while_it_waits_is_forgotten(
 
 
 def test_without_space_a_write_is_refused_with_the_quota_error(single: Single) -> None:
-    """Deletes pass; the order of replies stays."""
+    """Deletes still succeed, and replies keep their order."""
     peer = zoo(single)
     peer.ok(create("/a"))
     single.node.gateway.window.has_space = False
@@ -301,8 +304,10 @@ def test_without_space_a_write_is_refused_with_the_quota_error(single: Single) -
     assert [it.err for it in peer.replies()[1:]] == [0, -125, 0, -101]
 
 
-def test_without_space_a_transaction_that_frees_some_passes(single: Single) -> None:
-    """A hold is released by one that checks and deletes: nobody would get it otherwise."""
+def test_without_space_a_transaction_succeeds_if_it_only_deletes(single: Single) -> None:
+    """A lock is released by a transaction that checks and deletes, so it could otherwise never be
+    released.
+    """
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(create("/b"))
@@ -313,8 +318,7 @@ def test_without_space_a_transaction_that_frees_some_passes(single: Single) -> N
     assert [peer.call(exists(path)).err for path in ("/a", "/b")] == [-101, 0]
 
 
-def test_a_client_with_too_many_open_requests_is_not_read(single: Single) -> None:
-    """Until half of them have been answered."""
+def test_a_connection_is_paused_while_it_has_too_many_pending_requests(single: Single) -> None:
     peer = zoo(single)
     single.hands.disk_works = False
     peer.send(*(create(f"/{n}") for n in range(CONNECTION_REQUESTS_MAX + 1)))
@@ -331,8 +335,8 @@ def test_a_client_with_too_many_open_requests_is_not_read(single: Single) -> Non
 @pytest.mark.parametrize(
     "request_", [count("/"), set_watches(0), WHO_AM_I, multi_read(get("/")), exists("/")]
 )
-def test_a_thousand_questions_at_once(single: Single, request_: Request) -> None:
-    """Each is answered, in order, without any depth of calls."""
+def test_a_long_pipeline_of_reads_is_answered_in_order(single: Single, request_: Request) -> None:
+    """Serving the queued requests must not use recursion."""
     peer = zoo(single)
     single.hands.disk_works = False
     xids = peer.send(create("/a"), *[request_] * 1_500)
@@ -342,8 +346,10 @@ def test_a_thousand_questions_at_once(single: Single, request_: Request) -> None
     assert [it.xid for it in peer.replies()] == xids
 
 
-def test_large_requests_that_wait_are_bounded_by_their_bytes(single: Single) -> None:
-    """A thousand of them could be a thousand megabytes."""
+def test_a_connection_is_paused_when_its_queued_requests_exceed_the_byte_limit(
+    single: Single,
+) -> None:
+    """A limit on their number alone would allow a gigabyte."""
     peer = zoo(single)
     peer.ok(create("/a"))
     single.hands.disk_works = False
@@ -359,8 +365,9 @@ def test_large_requests_that_wait_are_bounded_by_their_bytes(single: Single) -> 
     assert [it.xid for it in peer.replies()[1:]] == sent
 
 
-def test_events_are_not_held_back_by_room(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who waits for room still hears of changes at once."""
+def test_a_client_whose_writes_wait_for_the_window_still_gets_its_watch_event(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
     peer, other = zoo(single), zoo(single)
     peer.ok(create("/a"))
     peer.ok(get("/a", watch=True))
@@ -378,7 +385,7 @@ def test_events_are_not_held_back_by_room(single: Single, monkeypatch: pytest.Mo
 
 
 def fill(peer: ZooPeer, count: int) -> list[str]:
-    """Make so many nodes in a new /d; their names."""
+    """Create /d with ``count`` children, and return their names."""
     names = [f"{n:05}" for n in range(count)]
     peer.ok(create("/d"))
     for start in range(0, count, 1_000):
@@ -392,8 +399,7 @@ def listed(reply: Reply) -> list[str]:
     return reader.vector(reader.text)
 
 
-def test_a_large_directory_is_listed_in_turns(single: Single) -> None:
-    """By all who watch it at the same moment, and each hears of the next change."""
+def test_a_large_directory_is_listed_in_steps_and_sets_each_clients_watch(single: Single) -> None:
     peers = [zoo(single) for _ in range(5)]
     names = fill(peers[0], 3_000)
     sent = [peer.send(children("/d", watch=True), exists("/d")) for peer in peers]
@@ -409,10 +415,10 @@ def test_a_large_directory_is_listed_in_turns(single: Single) -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_large_directory_is_read_once_for_all(
+def test_concurrent_listings_of_a_large_directory_share_one_read(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who may not read it gets nothing of that."""
+    """The cached listing is still denied to a client without READ permission."""
     peers = [zoo(single) for _ in range(5)]
     fill(peers[0], 3_000)
     read: list[str] = []
@@ -432,8 +438,7 @@ def test_a_large_directory_is_read_once_for_all(
     assert peers[0].call(children("/d")).err == -102
 
 
-def test_few_listings_are_kept() -> None:
-    """Those asked for last, and fewer if they are long."""
+def test_the_listing_cache_evicts_by_count_size_and_age() -> None:
     listings, stat, reader = Listings(), bytes(68), object()
 
     def ask(path: str) -> Any:
@@ -455,10 +460,9 @@ def test_few_listings_are_kept() -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_large_directory_that_changes_while_it_is_read(
+def test_a_listing_of_a_constantly_changing_directory_completes_and_is_consistent(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Is listed as it was at one moment, and soon, however often it changes."""
     monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 20)
     peer, other = zoo(single), zoo(single)
     fill(peer, 1_000)
@@ -476,10 +480,10 @@ def test_a_large_directory_that_changes_while_it_is_read(
 
 
 @pytest.mark.uncompiled
-def test_who_knows_pages_is_asked_to_take_them(
+def test_a_native_listing_that_exceeds_the_frame_size_fails_with_too_large(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A list that cannot fit in a frame is refused before all of it is read."""
+    """A native client can request pages instead."""
     monkeypatch.setattr("coord.node.gateway.reads.long_reads.LISTING_FRAME_BYTES_MAX", 100)
     monkeypatch.setattr("coord.node.gateway.reads.listings.LISTED_AT_ONCE", 10)
     peer = single.client()

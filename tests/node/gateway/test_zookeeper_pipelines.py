@@ -1,5 +1,6 @@
-"""Whatever clients send, in whatever pieces, while disk, sockets and room come and go: one reply
-each, in order, and no reply that shows a change before its event.
+"""Property test: random pipelines under disk stalls, congested sockets and a small write limit.
+
+Each request gets one reply, in order, and no reply shows a change before its event.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ steps = st.one_of(
 
 
 class Play:
-    """Two clients of one node, and what they have asked."""
+    """Two clients of one server, and the xids that they have sent."""
 
     def __init__(self) -> None:
         self.single = Single()
@@ -99,7 +100,7 @@ class Play:
             single.hands.soon.popleft()()
 
     def end(self) -> None:
-        """Nothing is in the way any more."""
+        """Unblock the disk and the sockets, and let pending work finish."""
         self.single.hands.disk_works = True
         for peer in self.peers:
             self.single.node.gateway.drained(peer.conn)
@@ -108,10 +109,10 @@ class Play:
 
 @settings(max_examples=100, deadline=None)
 @given(script=st.lists(steps, max_size=25), room=st.integers(1, 6))
-def test_one_reply_each_in_order_and_events_first(
+def test_each_request_gets_one_reply_in_order_and_events_precede_replies(
     script: list[tuple[str, int, object]], room: int
 ) -> None:
-    """With room for a few writes only. Pings are answered, in whatever order."""
+    """Replies to pings may arrive out of order."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", room)
         play = Play()

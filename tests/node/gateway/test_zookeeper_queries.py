@@ -1,4 +1,4 @@
-"""Who a ZooKeeper client is, what that lets it do, and what it asks about itself and the tree."""
+"""ZooKeeper clients: identities, ACL checks, multiRead, getEphemerals and descendant counts."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ AUTH_XID: Final = -4
 
 @pytest.fixture
 def single() -> Single:
-    """A fresh node that leads itself."""
+    """A new single-server cluster."""
     return Single()
 
 
 def digest(credential: str) -> str:
-    """The id that "user:password" proves."""
+    """Return the digest id for "user:password"."""
     user = credential.partition(":")[0]
     hashed = hashlib.sha1(credential.encode(), usedforsecurity=False).digest()
     return f"{user}:{base64.b64encode(hashed).decode()}"
 
 
 def who(peer: ZooPeer) -> list[tuple[str, str]]:
-    """What the node takes the client for."""
+    """Return the client's identities as reported by WhoAmI."""
     reader = peer.ok(WHO_AM_I).reader()
     return reader.vector(lambda: (reader.text(), reader.text()))
 
@@ -59,8 +59,9 @@ def who(peer: ZooPeer) -> list[tuple[str, str]]:
 # --- identities -----------------------------------------------------------------------------------
 
 
-def test_a_client_is_its_address_and_what_it_proves(single: Single) -> None:
-    """Proving it again changes nothing; no hash is told."""
+def test_who_am_i_returns_the_ip_address_and_digest_users_without_duplicates(
+    single: Single,
+) -> None:
     peer = zoo(single, "192.0.2.4:61000")
     assert who(peer) == [("ip", "192.0.2.4")]
 
@@ -71,8 +72,9 @@ def test_a_client_is_its_address_and_what_it_proves(single: Single) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["world", "x509", "sasl", "", "nonsense"])
-def test_a_scheme_that_proves_nothing_ends_the_connection(single: Single, scheme: str) -> None:
-    """After its answer, which comes in order."""
+def test_a_failed_auth_request_is_answered_in_order_and_closes_the_connection(
+    single: Single, scheme: str
+) -> None:
     peer = zoo(single)
     peer.send(create("/a"), auth(scheme, b"x"), create("/b"))
     single.run()
@@ -82,8 +84,7 @@ def test_a_scheme_that_proves_nothing_ends_the_connection(single: Single, scheme
     assert zoo(single).call(exists("/b")).err == -101
 
 
-def test_credentials_take_effect_in_order(single: Single) -> None:
-    """Writes before them were made by somebody else, however fast they follow each other."""
+def test_pipelined_credentials_apply_only_to_later_requests(single: Single) -> None:
     peer = zoo(single)
     mine = [(31, "digest", digest("u:p"))]
     peer.send(
@@ -94,8 +95,8 @@ def test_credentials_take_effect_in_order(single: Single) -> None:
     assert [it.err for it in peer.replies()] == [0, -102, 0, 0, 0]
 
 
-def test_many_identities_are_too_many(single: Single) -> None:
-    """They travel with every write."""
+def test_a_connection_is_limited_to_256_identities(single: Single) -> None:
+    """The identities are stored with every write."""
     peer = zoo(single)
     for number in range(256):
         peer.ok(auth("digest", b"u%d:p" % number))
@@ -105,8 +106,10 @@ def test_many_identities_are_too_many(single: Single) -> None:
 # --- ACLs -----------------------------------------------------------------------------------------
 
 
-def test_scheme_auth_stands_for_what_was_proven(single: Single) -> None:
-    """In create, setACL and multi alike; the address does not count."""
+def test_an_auth_acl_expands_to_the_digest_identity_in_create_set_acl_and_multi(
+    single: Single,
+) -> None:
+    """The ip identity does not count."""
     peer = zoo(single)
     mine = [(31, "auth", "")]
     assert peer.call(create("/a", acl=mine)).err == -114
@@ -124,10 +127,9 @@ def test_scheme_auth_stands_for_what_was_proven(single: Single) -> None:
     "acl",
     [[], [(31, "world", "somebody")], [(31, "ip", "x")], [(31, "none", "")], [(31, "digest", "u")]],
 )
-def test_an_acl_that_names_nobody_is_refused_in_its_turn(
+def test_an_empty_or_invalid_acl_is_rejected_in_request_order(
     single: Single, acl: list[tuple[int, str, str]]
 ) -> None:
-    """Behind what was asked before it."""
     peer = zoo(single)
     peer.ok(create("/x"))
     xids = peer.send(create("/a"), create("/b", acl=acl), set_acl("/x", acl), create("/c"))
@@ -140,8 +142,7 @@ def test_an_acl_that_names_nobody_is_refused_in_its_turn(
     assert b"\xff\xff\xff\x8e" in refused.body, "−114 is among the results"
 
 
-def test_hashes_are_shown_to_administrators_only(single: Single) -> None:
-    """Who may read sees whom an ACL names."""
+def test_get_acl_shows_password_hashes_only_with_admin_permission(single: Single) -> None:
     owner, reader, stranger = zoo(single), zoo(single, "192.0.2.7:1"), zoo(single)
     owner.ok(auth("digest", b"u:p"))
     acl = [(31, "digest", digest("u:p")), (1, "ip", "192.0.2.0/24")]
@@ -152,8 +153,7 @@ def test_hashes_are_shown_to_administrators_only(single: Single) -> None:
     assert stranger.call(get_acl("/a")).err == -102
 
 
-def test_an_address_may_be_let_in(single: Single) -> None:
-    """For reads and for writes."""
+def test_an_ip_acl_allows_reads_and_writes_only_from_its_network(single: Single) -> None:
     owner, inside, outside = zoo(single), zoo(single, "192.0.2.7:1"), zoo(single)
     owner.ok(create("/a", acl=[(3, "ip", "192.0.2.0/24")]))
 
@@ -161,8 +161,7 @@ def test_an_address_may_be_let_in(single: Single) -> None:
     assert outside.call(get("/a")).err == outside.call(put("/a", b"")).err == -102
 
 
-def test_the_super_user_may_do_everything() -> None:
-    """Whose digest is in the node's settings."""
+def test_the_configured_superuser_bypasses_acls() -> None:
     single = Single(super_digest=digest("super:secret"))
     owner, root = zoo(single), zoo(single)
     owner.ok(create("/a", acl=[(0, "world", "anyone")]))
@@ -174,8 +173,9 @@ def test_the_super_user_may_do_everything() -> None:
 
 
 @pytest.mark.parametrize("ask", [get("/a"), children("/a"), exists("/a"), count("/a")])
-def test_reading_needs_the_permission(single: Single, ask: Request) -> None:
-    """And nothing is watched by who lacks it."""
+def test_a_read_without_permission_is_denied_and_sets_no_watch(
+    single: Single, ask: Request
+) -> None:
     peer = zoo(single)
     peer.ok(create("/a", acl=[(30, "world", "anyone")]))
 
@@ -184,11 +184,10 @@ def test_reading_needs_the_permission(single: Single, ask: Request) -> None:
     assert single.node.registry.counts() == (0, 0, 0)
 
 
-# --- questions ------------------------------------------------------------------------------------
+# --- queries --------------------------------------------------------------------------------------
 
 
-def test_several_reads_are_answered_together(single: Single) -> None:
-    """One that fails does so alone."""
+def test_multi_read_returns_a_result_or_an_error_for_each_operation(single: Single) -> None:
     peer = zoo(single)
     peer.ok(create("/a", b"1"))
     peer.ok(create("/a/b"))
@@ -203,8 +202,7 @@ def test_several_reads_are_answered_together(single: Single) -> None:
     reader.end()
 
 
-def test_the_answers_to_several_reads_are_bounded() -> None:
-    """The setting that limits their size also limits their number."""
+def test_multi_bytes_max_also_limits_the_number_of_reads_in_a_multi_read() -> None:
     peer = zoo(Single(multi_bytes_max=4 << 20))
     peer.ok(create("/a", bytes(900_000)))
 
@@ -215,7 +213,7 @@ def test_the_answers_to_several_reads_are_bounded() -> None:
 
 @pytest.mark.parametrize("limit", [800_000, 4 << 20], ids=["at once", "in a job"])
 def test_oversized_results_close_the_connection_and_keep_the_session(limit, caplog) -> None:
-    """After an error reply, Pulsar failed all reads of a batch instead of repeating each."""
+    """After an error reply, Pulsar would fail all reads of the batch instead of retrying each."""
     single = Single(multi_bytes_max=limit)
     peer = zoo(single)
     peer.ok(create("/a", bytes(900_000), EPHEMERAL))
@@ -232,8 +230,9 @@ def test_oversized_results_close_the_connection_and_keep_the_session(limit, capl
     assert again.call(exists("/after")).err == -101
 
 
-def test_a_session_finds_its_own_ephemeral_nodes(single: Single) -> None:
-    """By prefix, as plain text."""
+def test_get_ephemerals_returns_the_sessions_znodes_that_match_a_string_prefix(
+    single: Single,
+) -> None:
     peer, other = zoo(single), zoo(single)
     for path in ("/a", "/ab", "/b"):
         peer.ok(create(path, flags=EPHEMERAL))
@@ -249,15 +248,14 @@ def test_a_session_finds_its_own_ephemeral_nodes(single: Single) -> None:
 
 
 def number(body: bytes) -> int:
-    """A count as it comes."""
+    """Decode the count in a reply."""
     reader = Reader(body)
     value = reader.i32()
     reader.end()
     return value
 
 
-def test_descendants_are_counted(single: Single) -> None:
-    """Not the node itself; /zookeeper and what it holds are nodes like others."""
+def test_a_count_includes_all_descendants_but_not_the_znode_itself(single: Single) -> None:
     peer = zoo(single)
     before = number(peer.ok(count("/")).body)
     for path in ("/a", "/a/b", "/a/b/c", "/ab"):
@@ -269,8 +267,7 @@ def test_descendants_are_counted(single: Single) -> None:
     assert peer.call(count("/no")).err == -101
 
 
-def test_a_large_subtree_is_counted_in_turns(single: Single) -> None:
-    """Others are served meanwhile, the client's own next requests behind it."""
+def test_a_large_subtree_is_counted_in_steps_and_later_requests_wait(single: Single) -> None:
     peer, other = zoo(single), zoo(single)
     total = 2 * COUNTED_AT_ONCE + 10
     peer.ok(create("/a"))
@@ -289,8 +286,7 @@ def test_a_large_subtree_is_counted_in_turns(single: Single) -> None:
     assert number(peer.replies()[0].body) == total
 
 
-def test_who_leaves_during_a_count_is_forgotten(single: Single) -> None:
-    """Nothing is sent to it."""
+def test_no_reply_is_sent_to_a_client_that_disconnects_during_a_count(single: Single) -> None:
     peer = zoo(single)
     for start in range(0, COUNTED_AT_ONCE + 500, 500):
         peer.ok(multi(*(create(f"/{n}") for n in range(start, start + 500))))
@@ -302,8 +298,7 @@ def test_who_leaves_during_a_count_is_forgotten(single: Single) -> None:
     assert len(peer.link.received) == before
 
 
-def test_members_do_not_change_through_clients(single: Single) -> None:
-    """Unless the settings allow it."""
+def test_reconfig_is_disabled_by_default(single: Single) -> None:
     peer = zoo(single)
     assert not dataclasses.asdict(single.node.settings)["reconfig"]
     assert peer.call(reconfig("server.9=h:1:2;3")).err == -123
@@ -311,7 +306,6 @@ def test_members_do_not_change_through_clients(single: Single) -> None:
 
 
 def test_open_acls_need_no_identity(single: Single) -> None:
-    """The one everybody uses."""
     peer = zoo(single)
     peer.ok(create("/a", acl=OPEN))
     peer.ok(delete("/a"))

@@ -1,4 +1,4 @@
-"""Read-only mode: what a node without a quorum serves to those who asked for it."""
+"""Read-only mode: a server without a quorum serves reads to clients that request this mode."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
 
 class Lonely:
-    """A node with one node in its tree, and one session, that loses its quorum."""
+    """A server with two znodes and one session, which has lost its quorum."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, read_only: bool = True) -> None:
         self.single = Single(read_only=read_only)
@@ -45,12 +45,12 @@ class Lonely:
         assert self.before.is_closed()
 
     def heal(self) -> None:
-        """The quorum is back."""
+        """Restore the quorum."""
         self._patch.setattr(self.single.node.driver, "read_index", self.read_index)
         self.single.pass_ms(3_000)
 
     def client(self, session: int = 0, password: bytes = b"", *, content: bool = True) -> ZooPeer:
-        """Somebody who takes what there is, or not."""
+        """Connect a client, which accepts read-only mode if ``content`` is true."""
         peer = ZooPeer(self.single)
         peer.shake(session, password, read_only=content)
         return peer
@@ -62,15 +62,15 @@ def lonely(monkeypatch: pytest.MonkeyPatch) -> Lonely:
     return Lonely(monkeypatch)
 
 
-def test_only_who_asked_for_it_is_let_in(lonely: Lonely) -> None:
-    """The others go elsewhere."""
+def test_only_clients_that_accept_read_only_mode_can_connect(lonely: Lonely) -> None:
     assert lonely.single.node.gateway.is_read_only
     assert lonely.client(content=False).is_closed()
     assert not lonely.client().is_closed()
 
 
-def test_nobody_is_let_in_unless_it_is_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By the settings, which do not."""
+def test_a_read_only_client_is_rejected_if_the_mode_is_disabled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     lonely = Lonely(monkeypatch, read_only=False)
 
     assert not lonely.single.node.gateway.is_read_only
@@ -78,7 +78,6 @@ def test_nobody_is_let_in_unless_it_is_allowed(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_reads_are_served_and_writes_refused_in_order(lonely: Lonely) -> None:
-    """With the last state applied; nothing enters the log."""
     applied = lonely.single.node.reader.revision
     peer = lonely.client()
     xids = peer.send(
@@ -105,7 +104,9 @@ def test_reads_are_served_and_writes_refused_in_order(lonely: Lonely) -> None:
 
 
 def test_pings_are_answered(lonely: Lonely) -> None:
-    """As long as the client speaks, it is connected: there is no leader who could expire it."""
+    """The client stays connected as long as it sends pings. There is no leader that could expire
+    its session.
+    """
     peer = lonely.client()
     for _ in range(5):
         lonely.single.pass_ms(5_000)
@@ -113,8 +114,7 @@ def test_pings_are_answered(lonely: Lonely) -> None:
     assert len(peer.replies()) == 5
 
 
-def test_a_known_session_is_itself(lonely: Lonely) -> None:
-    """By its password; it keeps its id and its timeout is that of the handshake."""
+def test_an_existing_session_can_be_resumed_only_with_its_password(lonely: Lonely) -> None:
     known = lonely.before.shaken()
     assert known is not None
     peer = lonely.client(known.session, known.password)
@@ -125,16 +125,15 @@ def test_a_known_session_is_itself(lonely: Lonely) -> None:
     assert thief.is_closed()
 
 
-def test_a_session_made_up_here_is_unknown_elsewhere(lonely: Lonely) -> None:
-    """Its client opens a real one once there is a quorum."""
+def test_a_new_read_only_session_is_local_to_the_server(lonely: Lonely) -> None:
+    """Its client opens a replicated session once there is a quorum."""
     shaken = lonely.client().shaken()
     assert shaken is not None
     assert shaken.session > 2**62
     assert len(lonely.single.store.machine.sessions) == 1
 
 
-def test_the_end_of_a_session_is_answered(lonely: Lonely) -> None:
-    """Though nothing ends but the connection."""
+def test_close_session_is_answered_and_closes_the_connection(lonely: Lonely) -> None:
     peer = lonely.client()
     (xid,) = peer.send(CLOSE)
 
@@ -142,8 +141,8 @@ def test_the_end_of_a_session_is_answered(lonely: Lonely) -> None:
     assert peer.is_closed()
 
 
-def test_a_client_that_has_seen_more_is_closed(lonely: Lonely) -> None:
-    """It must not go back in time."""
+def test_a_client_with_a_newer_last_zxid_is_disconnected(lonely: Lonely) -> None:
+    """The client must not read a state older than one that it has already seen."""
     peer = ZooPeer(lonely.single)
     peer.shake(read_only=True, last_zxid=lonely.single.node.reader.revision + 1)
 
@@ -151,8 +150,8 @@ def test_a_client_that_has_seen_more_is_closed(lonely: Lonely) -> None:
     assert peer.shaken() is None
 
 
-def test_an_ended_session_reads_no_more(lonely: Lonely) -> None:
-    """What the others decided arrives before this node knows that it has a quorum again."""
+def test_a_read_only_connection_is_closed_when_its_session_ends(lonely: Lonely) -> None:
+    """A server can apply committed entries before it detects that it has a quorum again."""
     known = lonely.before.shaken()
     assert known is not None
     peer, stranger = lonely.client(known.session, known.password), lonely.client()
@@ -168,8 +167,8 @@ def test_an_ended_session_reads_no_more(lonely: Lonely) -> None:
     assert not stranger.is_closed()
 
 
-def test_a_quorum_ends_it(lonely: Lonely) -> None:
-    """Those served reads are sent to come back, and are then served everything."""
+def test_read_only_clients_are_disconnected_when_the_quorum_returns(lonely: Lonely) -> None:
+    """They can then reconnect with the same session and write."""
     known = lonely.before.shaken()
     assert known is not None
     peer = lonely.client(known.session, known.password)

@@ -22,7 +22,7 @@ BOB = {
     "sha256": "bob:huAluaVu3uER4LIpielGv9Qqk5x3YVDr6I2R/mXf2wE=",
     "sha3-256": "bob:ukO6WgYOvbjGYGRnCevsZ2T9tQ3ynirMDLl7Q45X6Rc=",
 }
-"""What ZooKeeper makes of bob:secret."""
+"""ZooKeeper's digest id for bob:secret."""
 
 
 @pytest.mark.parametrize("algorithm", DIGEST_ALGORITHMS)
@@ -41,14 +41,14 @@ def test_a_password_matches_only_entries_of_the_configured_algorithm(algorithm):
 
 
 @pytest.mark.parametrize("algorithm", DIGEST_ALGORITHMS)
-def test_a_password_without_a_name_is_not_audited(algorithm):
-    """It takes the place of the user name."""
+def test_a_digest_credential_without_a_colon_is_masked_in_the_audit_log(algorithm):
+    """The password would otherwise be recorded as the user name."""
     assert who(prove("digest", b"secret", "", algorithm)) == ["digest:"]
 
 
 @pytest.mark.parametrize(("names", "name"), [((), b"any"), (("a", "b"), b"b"), (("a",), b"")])
-def test_an_expected_ensemble_name_is_accepted_but_is_no_login(names, name):
-    """So is any name if none is configured."""
+def test_an_expected_ensemble_name_is_accepted_but_does_not_count_as_a_login(names, name):
+    """If no name is configured, any name is accepted."""
     peer = zk.zoo(Single(ensemble_names=names, **REQUIRED))
     peer.ok(zk.auth("ensemble", name))
     assert peer.call(zk.get("/")).err == DENIED
@@ -71,7 +71,9 @@ def _fail_sasl(peer):
 
 
 def test_a_failed_sasl_client_may_continue_anonymously():
-    """It is sent a null token, and the audit log has only the failure. A second one is final."""
+    """The client gets a null token, and the audit log records only the failure. A second failure
+    closes the connection.
+    """
     records = Records()
     peer = zk.zoo(Single(allow_sasl_failed_clients=True, audit=Audit(records, reads=False)))
     reply = _fail_sasl(peer)
@@ -83,13 +85,13 @@ def test_a_failed_sasl_client_may_continue_anonymously():
 
 
 def test_a_required_login_overrides_allowing_failed_sasl_clients():
-    """As in ZooKeeper."""
+    """ZooKeeper behaves the same way."""
     peer = zk.zoo(Single(allow_sasl_failed_clients=True, **REQUIRED))
     assert (_fail_sasl(peer).err, peer.is_closed()) == (FAILED, True)
 
 
-def test_clickhouse_probes_get_no_node_outside_the_roles(world):
-    """Whether or not they exist, so the reply reveals nothing."""
+def test_clickhouse_probe_paths_outside_a_users_grants_return_no_node(world):
+    """The reply is the same whether or not the znodes exist, so it reveals nothing."""
     for path in ("/keeper", "/keeper/api_version"):
         assert world.root.call(create(path)).code == 0
     peer = zk.zoo(world.single)

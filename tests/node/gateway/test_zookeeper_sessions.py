@@ -1,4 +1,4 @@
-"""Sessions of ZooKeeper's clients: opened, attached again, refused, moved, ended, cut off."""
+"""ZooKeeper sessions: handshake, reconnection, close, expiry, and loss of the quorum."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ INVALID = Handshake(0, 0, bytes(16))
 
 @pytest.fixture
 def single() -> Single:
-    """A fresh node that leads itself."""
+    """A new single-server cluster."""
     return Single()
 
 
@@ -49,8 +49,9 @@ def again(single: Single, peer: ZooPeer) -> ZooPeer:
 @pytest.mark.parametrize(
     ("asked", "given"), [(5_000, 5_000), (1, 1_000), (-5, 1_000), (10**9, 60_000)]
 )
-def test_the_timeout_is_negotiated(single: Single, asked: int, given: int) -> None:
-    """Within the bounds of the cluster."""
+def test_the_session_timeout_is_clamped_to_the_clusters_limits(
+    single: Single, asked: int, given: int
+) -> None:
     peer = ZooPeer(single)
     shaken = peer.connect(timeout_ms=asked)
 
@@ -60,13 +61,13 @@ def test_the_timeout_is_negotiated(single: Single, asked: int, given: int) -> No
     assert len(shaken.password) == 16
 
 
-def test_a_new_session_may_come_with_any_password(single: Single) -> None:
-    """There is a client that sends one byte."""
+def test_the_password_in_the_handshake_of_a_new_session_is_ignored(single: Single) -> None:
+    """One client library sends a password of a single byte."""
     assert ZooPeer(single).connect(0, b"\0").session > 0
 
 
-def test_what_comes_before_the_session_waits_for_it(single: Single) -> None:
-    """The socket is still read, so that the server notices a client that gives up."""
+def test_requests_sent_during_the_handshake_wait_for_the_session(single: Single) -> None:
+    """The socket is still read, so that the server notices a disconnect."""
     peer = ZooPeer(single)
     single.hands.disk_works = False
     peer.shake()
@@ -85,8 +86,8 @@ def test_what_comes_before_the_session_waits_for_it(single: Single) -> None:
     assert all(it.err == 0 for it in peer.replies())
 
 
-def test_a_session_is_attached_again(single: Single) -> None:
-    """On a new connection, with its ephemeral nodes; writes are numbered from one again."""
+def test_a_reattached_session_keeps_its_ephemeral_znodes_and_can_write(single: Single) -> None:
+    """Sequence numbers restart at 1 on the new connection."""
     first = zoo(single)
     first.ok(create("/e", flags=EPHEMERAL))
     first.ok(put("/e", b"1"))
@@ -101,7 +102,6 @@ def test_a_session_is_attached_again(single: Single) -> None:
 
 
 def test_attaching_closes_the_old_connection_silently(single: Single) -> None:
-    """Nothing but the end of the stream tells it, and what it still sends has no effect."""
     first = zoo(single)
     before = len(first.link.received)
     again(single, first)
@@ -111,8 +111,9 @@ def test_attaching_closes_the_old_connection_silently(single: Single) -> None:
 
 
 @pytest.mark.parametrize("password", [bytes(16), b"", b"\xff" * 16])
-def test_a_wrong_password_finds_no_session(single: Single, password: bytes) -> None:
-    """The answer is that of a session that does not exist; the right one goes on."""
+def test_a_wrong_password_gets_the_expired_reply_and_does_not_affect_the_session(
+    single: Single, password: bytes
+) -> None:
     first = zoo(single)
     shaken = first.shaken()
     assert shaken is not None
@@ -123,8 +124,7 @@ def test_a_wrong_password_finds_no_session(single: Single, password: bytes) -> N
     assert first.ok(exists("/")).err == 0
 
 
-def test_a_session_that_has_ended_is_not_attached(single: Single) -> None:
-    """Its client hears of the expiry."""
+def test_reattaching_a_closed_session_gets_the_expired_reply(single: Single) -> None:
     first = zoo(single)
     shaken = first.shaken()
     assert shaken is not None
@@ -135,8 +135,7 @@ def test_a_session_that_has_ended_is_not_attached(single: Single) -> None:
     assert second.is_closed()
 
 
-def test_a_session_that_ends_while_it_is_attached_is_not_attached(single: Single) -> None:
-    """The log decides: the end stands before the attach."""
+def test_a_reattach_fails_if_a_concurrent_close_precedes_it_in_the_log(single: Single) -> None:
     first = zoo(single)
     shaken = first.shaken()
     assert shaken is not None
@@ -150,10 +149,10 @@ def test_a_session_that_ends_while_it_is_attached_is_not_attached(single: Single
 
 
 @pytest.mark.parametrize("session", [-1, 0x1000_0000_0000_0001, 2**63 - 1])
-def test_a_session_of_another_cluster_is_refused_once_that_is_certain(
+def test_a_session_id_of_another_cluster_gets_the_expired_reply(
     single: Single, session: int
 ) -> None:
-    """A client that comes from elsewhere must not try for ever: it hears that it has expired."""
+    """Otherwise the client would retry forever."""
     peer = ZooPeer(single)
     peer.shake(session, b"x" * 16, timeout_ms=3_000)
     single.pass_ms(1_500)
@@ -162,8 +161,7 @@ def test_a_session_of_another_cluster_is_refused_once_that_is_certain(
     assert peer.is_closed()
 
 
-def test_a_handshake_ahead_of_this_node_waits(single: Single) -> None:
-    """Until the node has caught up with what the client has seen."""
+def test_a_handshake_waits_until_the_server_reaches_the_clients_last_zxid(single: Single) -> None:
     writer = zoo(single)
     applied = single.node.reader.revision
     peer = ZooPeer(single)
@@ -181,10 +179,12 @@ def test_a_handshake_ahead_of_this_node_waits(single: Single) -> None:
 
 
 @pytest.mark.parametrize(("timeout_ms", "waits_ms"), [(3_000, 1_000), (60_000, 2_000)])
-def test_a_handshake_too_far_ahead_is_closed_without_an_answer(
+def test_a_handshake_is_closed_without_a_reply_if_its_last_zxid_is_not_reached_in_time(
     single: Single, timeout_ms: int, waits_ms: int
 ) -> None:
-    """After a third of its timeout, two seconds at most; another node may have what it saw."""
+    """The server waits a third of the session timeout, at most two seconds. Another server may have
+    reached that zxid.
+    """
     peer = ZooPeer(single)
     peer.shake(last_zxid=1_000_000, timeout_ms=timeout_ms)
     single.pass_ms(waits_ms - 300)
@@ -196,8 +196,7 @@ def test_a_handshake_too_far_ahead_is_closed_without_an_answer(
     assert peer.shaken() is None
 
 
-def test_a_client_that_leaves_during_its_handshake_leaves_no_session(single: Single) -> None:
-    """The session that was opened for it is closed again."""
+def test_a_disconnect_during_the_handshake_leaves_no_session(single: Single) -> None:
     peer = ZooPeer(single)
     peer.shake()
     single.node.gateway.lost(peer.conn)
@@ -206,11 +205,13 @@ def test_a_client_that_leaves_during_its_handshake_leaves_no_session(single: Sin
     assert len(single.store.machine.sessions) == 0
 
 
-# --- the end --------------------------------------------------------------------------------------
+# --- close and expiry -----------------------------------------------------------------------------
 
 
 def test_closing_a_session_is_answered_and_then_the_connection_ends(single: Single) -> None:
-    """After all that was asked before; ephemeral nodes go, what came behind is dropped."""
+    """Earlier requests are answered first, ephemeral znodes are deleted, and later requests are
+    dropped.
+    """
     peer, other = zoo(single), zoo(single)
     xids = peer.send(create("/e", flags=EPHEMERAL), get("/e"), CLOSE, create("/late"))
     single.run()
@@ -224,9 +225,12 @@ def test_closing_a_session_is_answered_and_then_the_connection_ends(single: Sing
 @pytest.mark.parametrize(
     "before", [[], [sync("/")], [put("/e", b"last"), get("/e")], [get("/e"), put("/e", b"last")]]
 )
-def test_a_client_that_closes_and_hangs_up_at_once(single: Single, before: list[Request]) -> None:
-    """As the C library does. Its ephemeral nodes go, whatever its end has to wait for, and its
-    writes come first."""
+def test_a_close_followed_by_an_immediate_disconnect_deletes_ephemeral_znodes(
+    single: Single, before: list[Request]
+) -> None:
+    """ZooKeeper's C library closes sessions this way. The client's earlier writes are applied
+    first.
+    """
     client, watcher = zoo(single), zoo(single)
     client.ok(create("/e", flags=EPHEMERAL))
     watcher.ok(get("/e", watch=True))
@@ -238,8 +242,9 @@ def test_a_client_that_closes_and_hangs_up_at_once(single: Single, before: list[
     assert watcher.call(exists("/e")).err == -101
 
 
-def test_a_silent_session_expires_and_its_connection_is_closed_silently(single: Single) -> None:
-    """Timeout and grace have passed without a word."""
+def test_a_session_without_pings_expires_and_is_disconnected_without_a_message(
+    single: Single,
+) -> None:
     peer = ZooPeer(single)
     peer.connect(timeout_ms=2_000)
     single.pass_ms(10_000)
@@ -249,8 +254,7 @@ def test_a_silent_session_expires_and_its_connection_is_closed_silently(single: 
     assert len(single.store.machine.sessions) == 0
 
 
-def test_pings_keep_a_session(single: Single) -> None:
-    """Each is answered at once; so does any other request keep it."""
+def test_pings_and_other_requests_keep_a_session_alive(single: Single) -> None:
     peer = ZooPeer(single)
     peer.connect(timeout_ms=2_000)
     for request in [PING, exists("/")] * 5:
@@ -262,8 +266,8 @@ def test_pings_keep_a_session(single: Single) -> None:
     assert not peer.is_closed()
 
 
-def test_a_ping_overtakes_what_waits(single: Single) -> None:
-    """A write on a slow disk is no reason to believe the node dead."""
+def test_a_ping_overtakes_pending_requests(single: Single) -> None:
+    """A slow disk must not make the client consider the server dead."""
     peer = zoo(single)
     single.hands.disk_works = False
     peer.send(create("/a"), get("/a"))
@@ -275,8 +279,8 @@ def test_a_ping_overtakes_what_waits(single: Single) -> None:
     assert reply.body == b""
 
 
-def test_the_end_of_all_sessions_closes_silently(single: Single) -> None:
-    """As after a restore."""
+def test_end_all_sessions_closes_the_connection_without_a_message(single: Single) -> None:
+    """This command is applied after a restore."""
     peer = zoo(single)
     packed: bytes = msgpack.packb((commands.END_ALL_SESSIONS, 0, 0, 0, 0, None))
     single.node.driver.propose([packed])
@@ -286,11 +290,13 @@ def test_the_end_of_all_sessions_closes_silently(single: Single) -> None:
     assert not peer.link.received
 
 
-# --- cut off --------------------------------------------------------------------------------------
+# --- loss of contact ------------------------------------------------------------------------------
 
 
-def test_who_was_silent_for_its_timeout_attaches_again(single: Single) -> None:
-    """The others may be ending its session, and the answer to a ping would not wait for them."""
+def test_a_client_that_was_silent_for_its_session_timeout_must_reconnect(single: Single) -> None:
+    """The cluster may already be expiring the session, and the reply to a ping would not wait for
+    that outcome.
+    """
     peer = ZooPeer(single)
     peer.connect(timeout_ms=1_000)
     single.pass_ms(900)
@@ -307,11 +313,12 @@ def test_who_was_silent_for_its_timeout_attaches_again(single: Single) -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_node_cut_off_closes_its_clients_and_lets_none_in(
+def test_a_server_without_a_quorum_disconnects_and_rejects_zookeeper_clients(
     single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody confirms its contacts any more: what a ping's answer promises would not be true.
-    Native clients stay: their heartbeats just go unanswered."""
+    """The reply to a ping would imply that the session is alive, which the server cannot confirm.
+    Native clients stay connected, and their heartbeats get no reply.
+    """
     peer, native = zoo(single), single.client()
     monkeypatch.setattr(single.node.driver, "read_index", lambda _id: False)
     single.pass_ms(8_500)
@@ -324,8 +331,8 @@ def test_a_node_cut_off_closes_its_clients_and_lets_none_in(
     assert late.shaken() is None
 
 
-def test_a_node_that_slept_does_not_answer_old_pings(single: Single) -> None:
-    """Waking up, it cannot know what the others have decided."""
+def test_a_server_disconnects_its_clients_after_a_long_process_pause(single: Single) -> None:
+    """The cluster may have expired their sessions during the pause."""
     peer = zoo(single)
     single.hands.now_ms += 60_000
     single.node.ticker.check()
@@ -333,8 +340,7 @@ def test_a_node_that_slept_does_not_answer_old_pings(single: Single) -> None:
     assert peer.is_closed()
 
 
-def test_a_node_that_is_back_lets_clients_in(single: Single) -> None:
-    """From the first contact that is confirmed."""
+def test_a_server_accepts_clients_again_after_a_long_process_pause(single: Single) -> None:
     single.hands.now_ms += 60_000
     single.node.ticker.check()
     single.pass_ms(3_000)
@@ -347,10 +353,12 @@ def test_a_node_that_is_back_lets_clients_in(single: Single) -> None:
 @pytest.mark.parametrize("timeout_ms", [1_000, 4_000, 10_000, 30_000])
 @pytest.mark.parametrize("pings", [3, 20], ids=["idle", "busy"])
 @pytest.mark.parametrize("phase", [0.1, 0.9])
-def test_each_client_is_kept_as_long_as_its_timeout_allows(
+def test_without_a_quorum_a_client_stays_connected_as_long_as_its_timeout_allows(
     single, monkeypatch, caplog, timeout_ms, pings, phase
 ):
-    """All were closed after 1.2 s. Now a client must also notice in time if the close is lost."""
+    """The client must still detect the failure before its session expires, even if the server's
+    close of the connection never reaches it.
+    """
     peer, interval_ms = ZooPeer(single), timeout_ms // pings
     peer.connect(timeout_ms=timeout_ms)
     single.pass_ms(interval_ms)
@@ -378,8 +386,12 @@ def test_each_client_is_kept_as_long_as_its_timeout_allows(
 
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("has_room", [True, False])
-def test_output_waits_for_a_late_confirmation_within_a_limit(single, monkeypatch, has_room):
-    """An event, like a reply, would restart the client's wait for a silent server."""
+def test_output_is_buffered_up_to_a_limit_while_heartbeats_are_unconfirmed(
+    single, monkeypatch, has_room
+):
+    """Any event or reply would restart the timeout by which the client detects an unresponsive
+    server.
+    """
     peer, writer = ZooPeer(single), ZooPeer(single)
     peer.connect(timeout_ms=6_000)
     peer.ok(create("/a"))
@@ -404,8 +416,8 @@ def test_output_waits_for_a_late_confirmation_within_a_limit(single, monkeypatch
 
 @pytest.mark.slow
 @pytest.mark.uncompiled
-def test_a_short_session_outlasts_a_long_time_without_a_majority(single, monkeypatch):
-    """The limit on extensions applies only while the cluster can commit."""
+def test_a_session_with_a_short_timeout_survives_a_long_loss_of_quorum(single, monkeypatch):
+    """The limit on extending a session's deadline applies only while the cluster can commit."""
     peer = ZooPeer(single)
     peer.connect(timeout_ms=1_000)
     monkeypatch.setattr(single.node.driver, "read_index", lambda _id: False)

@@ -1,4 +1,4 @@
-"""Watches of ZooKeeper's clients: what fires when, how often, in which order, and for whom."""
+"""Watches of ZooKeeper clients: triggers, order, removal, SetWatches and ACL checks."""
 
 from __future__ import annotations
 
@@ -38,20 +38,19 @@ CHILD_KIND, DATA_KIND, ANY_KIND, PERSISTENT_KIND, RECURSIVE_KIND = 1, 2, 3, 4, 5
 PERSISTENT: Final = 0
 RECURSIVE: Final = 1
 SECRET: Final = ((31, "digest", "u:Jq7wMyA/w2Vd5WIDAKdu4OIIFEQ="),)
-"""For user u with password p alone."""
+"""Allows only the user u with the password p."""
 
 
 @pytest.fixture
 def single() -> Single:
-    """A fresh node that leads itself."""
+    """A new single-server cluster."""
     return Single()
 
 
-# --- once -----------------------------------------------------------------------------------------
+# --- one-shot watches -----------------------------------------------------------------------------
 
 
 def test_a_watch_fires_once_and_before_the_reply_that_shows_the_change(single: Single) -> None:
-    """Even for the writer's own watch."""
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(get("/a", watch=True))
@@ -65,7 +64,6 @@ def test_a_watch_fires_once_and_before_the_reply_that_shows_the_change(single: S
 
 
 def test_an_event_comes_before_any_read_that_shows_the_change(single: Single) -> None:
-    """On every connection that watches."""
     reader, writer = zoo(single), zoo(single)
     reader.call(exists("/a", watch=True))
     writer.ok(create("/a"))
@@ -77,8 +75,12 @@ def test_an_event_comes_before_any_read_that_shows_the_change(single: Single) ->
 
 
 @pytest.mark.uncompiled
-def test_other_nodes_are_told_before_a_crowd_is(single, monkeypatch) -> None:
-    """Their watchers would wait until this node has written to all of its own."""
+def test_a_commit_is_sent_to_peers_before_many_local_watchers_are_notified(
+    single, monkeypatch
+) -> None:
+    """Otherwise watchers on other servers would wait until this server has notified all of its
+    clients.
+    """
     crowd = [zoo(single) for _ in range(200)]
     crowd[0].ok(create("/a"))
     written: list[int] = []
@@ -115,8 +117,10 @@ def test_other_nodes_are_told_before_a_crowd_is(single, monkeypatch) -> None:
         (exists("/a", watch=True), create("/a"), []),
     ],
 )
-def test_what_fires_what(single: Single, ask: Request, cause: Request, events: list[Event]) -> None:
-    """Reads of a node that is missing arm nothing, but for exists."""
+def test_each_kind_of_watch_fires_only_for_its_kinds_of_change(
+    single: Single, ask: Request, cause: Request, events: list[Event]
+) -> None:
+    """On a missing znode, only exists sets a watch."""
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.call(ask)
@@ -125,8 +129,9 @@ def test_what_fires_what(single: Single, ask: Request, cause: Request, events: l
     assert peer.events() == events
 
 
-def test_a_deletion_is_told_once_to_a_connection_that_watches_twice(single: Single) -> None:
-    """Data and children; the parent's list is another matter."""
+def test_a_data_and_a_child_watch_on_a_deleted_znode_yield_one_deleted_event(
+    single: Single,
+) -> None:
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(create("/a/b"))
@@ -137,8 +142,7 @@ def test_a_deletion_is_told_once_to_a_connection_that_watches_twice(single: Sing
     assert peer.events() == [Event(DELETED, "/a/b"), Event(CHILDREN, "/a")]
 
 
-def test_watches_end_with_their_connection(single: Single) -> None:
-    """All kinds of them."""
+def test_a_disconnect_removes_watches_of_all_kinds(single: Single) -> None:
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(get("/a", watch=True))
@@ -149,8 +153,7 @@ def test_watches_end_with_their_connection(single: Single) -> None:
     assert single.node.registry.counts() == (0, 0, 0)
 
 
-def test_native_and_zookeeper_clients_hear_of_the_same_change(single: Single) -> None:
-    """Each in its own protocol."""
+def test_native_and_zookeeper_watchers_are_notified_of_the_same_change(single: Single) -> None:
     peer, native = zoo(single), single.client()
     peer.ok(create("/a"))
     native.call(native_get("/a", watch=True))
@@ -164,10 +167,9 @@ def test_native_and_zookeeper_clients_hear_of_the_same_change(single: Single) ->
 # --- persistent -----------------------------------------------------------------------------------
 
 
-def test_a_persistent_watch_hears_its_node_and_its_children_again_and_again(
+def test_a_persistent_watch_fires_repeatedly_for_its_znode_and_child_list(
     single: Single,
 ) -> None:
-    """It needs no node to be armed."""
     peer = zoo(single)
     peer.ok(add_watch("/a", PERSISTENT))
     for cause in (create("/a"), put("/a", b"1"), create("/a/b"), put("/a/b", b""), delete("/a/b")):
@@ -183,8 +185,9 @@ def test_a_persistent_watch_hears_its_node_and_its_children_again_and_again(
     ]
 
 
-def test_a_recursive_watch_hears_everything_below_and_no_lists(single: Single) -> None:
-    """Not even that of its own node."""
+def test_a_recursive_watch_reports_its_subtree_without_children_changed_events(
+    single: Single,
+) -> None:
     peer = zoo(single)
     peer.ok(add_watch("/a", RECURSIVE))
     for cause in (create("/a"), create("/a/b"), put("/a/b", b""), create("/ab"), delete("/a/b")):
@@ -199,7 +202,7 @@ def test_a_recursive_watch_hears_everything_below_and_no_lists(single: Single) -
 
 
 def test_one_change_is_one_event_however_many_watches_match(single: Single) -> None:
-    """And the watches that stay have not been replaced by the one that fired."""
+    """Persistent watches remain after a one-shot watch on the same path has fired."""
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(create("/a/b"))
@@ -220,8 +223,7 @@ def test_one_change_is_one_event_however_many_watches_match(single: Single) -> N
     assert peer.events() == [Event(CREATED, "/a/b"), Event(CHILDREN, "/a")]
 
 
-def test_two_changes_of_one_transaction_are_two_events(single: Single) -> None:
-    """In the order of its operations, before its reply."""
+def test_each_change_of_a_multi_yields_an_event_in_order_before_the_reply(single: Single) -> None:
     peer = zoo(single)
     peer.ok(create("/a"))
     peer.ok(add_watch("/", RECURSIVE))
@@ -236,7 +238,7 @@ def test_two_changes_of_one_transaction_are_two_events(single: Single) -> None:
     ]
 
 
-# --- removing and looking -------------------------------------------------------------------------
+# --- removing and checking watches ----------------------------------------------------------------
 
 ARMED: Final = {
     CHILD_KIND: children("/a", watch=True),
@@ -251,7 +253,9 @@ ARMED: Final = {
 @pytest.mark.parametrize(
     "asked", [CHILD_KIND, DATA_KIND, ANY_KIND, PERSISTENT_KIND, RECURSIVE_KIND]
 )
-def test_only_watches_of_the_named_kind_are_found(single: Single, armed: int, asked: int) -> None:
+def test_check_watches_and_remove_watches_match_only_the_requested_kind(
+    single: Single, armed: int, asked: int
+) -> None:
     """ANY_KIND matches every kind. A removed watch does not fire, and a check removes nothing."""
     peer, other = zoo(single), zoo(single)
     peer.ok(create("/a"))
@@ -270,8 +274,7 @@ def test_only_watches_of_the_named_kind_are_found(single: Single, armed: int, as
     assert other.events() == [Event(DELETED, "/a")]
 
 
-def test_removing_any_removes_all(single: Single) -> None:
-    """Of this path."""
+def test_remove_watches_of_kind_any_removes_all_watches_on_the_path(single: Single) -> None:
     peer = zoo(single)
     peer.ok(create("/a"))
     for request in ARMED.values():
@@ -284,8 +287,9 @@ def test_removing_any_removes_all(single: Single) -> None:
 # --- after a reconnect ----------------------------------------------------------------------------
 
 
-def test_what_changed_meanwhile_fires_before_the_answer(single: Single) -> None:
-    """And the rest is armed."""
+def test_set_watches_fires_missed_events_before_its_reply_and_restores_the_rest(
+    single: Single,
+) -> None:
     peer = zoo(single)
     for path in ("/same", "/changed", "/gone", "/parent", "/list", "/quiet"):
         peer.ok(create(path))
@@ -329,8 +333,7 @@ def test_what_changed_meanwhile_fires_before_the_answer(single: Single) -> None:
     ]
 
 
-def test_a_long_list_is_armed_in_turns(single: Single) -> None:
-    """Others are served between them; what the client sends behind it waits for its answer."""
+def test_a_long_set_watches_runs_in_steps_and_later_requests_wait(single: Single) -> None:
     peer, other = zoo(single), zoo(single)
     paths = [f"/{n}" for n in range(2_500)]
     single.hands.step_ms = ONE_STEP
@@ -348,8 +351,7 @@ def test_a_long_list_is_armed_in_turns(single: Single) -> None:
     assert peer.events() == [Event(CREATED, "/2499")]
 
 
-def test_a_client_that_leaves_halfway_leaves_no_watch(single: Single) -> None:
-    """The rest of its list is not armed."""
+def test_a_disconnect_during_set_watches_leaves_no_watch(single: Single) -> None:
     peer = zoo(single)
     peer.send(set_watches(0, exist=[f"/{n}" for n in range(2_500)]))
     single.node.gateway.lost(peer.conn)
@@ -358,8 +360,10 @@ def test_a_client_that_leaves_halfway_leaves_no_watch(single: Single) -> None:
     assert single.node.registry.counts() == (0, 0, 0)
 
 
-def test_too_many_watches_are_refused(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With an error that clients know; those armed stay."""
+def test_watches_over_the_limit_are_rejected_and_existing_ones_remain(
+    single: Single, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The error code is one that ZooKeeper clients recognize."""
     monkeypatch.setattr(single.node.registry, "_watches_max", 2)
     peer = zoo(single)
     assert peer.call(set_watches(0, exist=["/a", "/b", "/c"])).err == -127
@@ -370,8 +374,8 @@ def test_too_many_watches_are_refused(single: Single, monkeypatch: pytest.Monkey
     assert peer.events() == [Event(CREATED, "/b")]
 
 
-def test_a_path_too_long_for_any_node_is_not_watched(single: Single) -> None:
-    """It would only take memory."""
+def test_a_watch_on_a_path_above_the_length_limit_is_rejected(single: Single) -> None:
+    """Such a watch could never fire, and would only use memory."""
     peer = zoo(single, request_bytes_max=3 * PATH_BYTES_MAX)
     path = "/a" * PATH_BYTES_MAX
 
@@ -381,12 +385,12 @@ def test_a_path_too_long_for_any_node_is_not_watched(single: Single) -> None:
     assert single.node.registry.counts() == (0, 0, 0)
 
 
-# --- who may hear ---------------------------------------------------------------------------------
+# --- ACL checks -----------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("mode", [PERSISTENT, RECURSIVE])
-def test_changes_of_a_node_that_may_not_be_read_are_not_heard(single: Single, mode: int) -> None:
-    """Not by addWatch, which asks nobody: neither its birth nor its values nor its end."""
+def test_add_watch_delivers_no_events_for_an_unreadable_znode(single: Single, mode: int) -> None:
+    """The addWatch request itself checks no ACL, so each event must be checked."""
     owner, spy = zoo(single), zoo(single)
     spy.ok(add_watch("/a", mode))
     owner.ok(auth("digest", b"u:p"))
@@ -411,8 +415,8 @@ def test_changes_of_a_node_that_may_not_be_read_are_not_heard(single: Single, mo
     ]
 
 
-def test_the_parents_acl_decides_who_hears_of_its_list(single: Single) -> None:
-    """Also when the parent went in the same transaction."""
+def test_a_children_changed_event_requires_read_permission_on_the_parent(single: Single) -> None:
+    """This also holds if the parent is deleted in the same transaction."""
     owner, spy = zoo(single), zoo(single)
     owner.ok(auth("digest", b"u:p"))
     owner.ok(create("/open"))
@@ -426,8 +430,7 @@ def test_the_parents_acl_decides_who_hears_of_its_list(single: Single) -> None:
     assert spy.events() == [Event(CHILDREN, "/open")]
 
 
-def test_a_watch_armed_before_the_acl_was_tightened_is_silent(single: Single) -> None:
-    """The ACL that the change leaves behind decides."""
+def test_a_watch_does_not_fire_after_read_permission_is_revoked(single: Single) -> None:
     owner, spy = zoo(single), zoo(single)
     owner.ok(auth("digest", b"u:p"))
     owner.ok(create("/a"))
@@ -438,8 +441,8 @@ def test_a_watch_armed_before_the_acl_was_tightened_is_silent(single: Single) ->
     assert spy.events() == []
 
 
-def test_set_watches_tells_nothing_of_what_may_not_be_read(single: Single) -> None:
-    """A client cannot probe for nodes with it."""
+def test_set_watches_fires_no_events_for_unreadable_znodes(single: Single) -> None:
+    """Otherwise a client could use it to probe for znodes."""
     owner, spy = zoo(single), zoo(single)
     owner.ok(auth("digest", b"u:p"))
     owner.ok(create("/a", acl=SECRET))

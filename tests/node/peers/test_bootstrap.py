@@ -1,4 +1,6 @@
-"""Founding: only all together, only empty, and never twice; a wiped node joins instead."""
+"""A cluster is bootstrapped once, and only if all initial members are present and empty. A wiped
+server joins the existing cluster instead.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ INITIAL = tuple(
 
 
 def hello(node: int, incarnation: int = 0, **changes: object) -> Hello:
-    """An empty node's hello; its incarnation is 10 × its id unless told."""
+    """Return an empty server's hello. The incarnation defaults to 10 × its id."""
     plain = Hello(
         NodeId(node),
         Incarnation(incarnation or node * 10),
@@ -46,14 +48,13 @@ def others(*hellos: Hello) -> dict[NodeId, Hello]:
 
 
 def new_cluster() -> NewCluster:
-    """What the three empty initial members come to."""
+    """Return the decision of three empty initial members."""
     decision = decide(hello(1), INITIAL, others(hello(2), hello(3)))
     assert isinstance(decision, NewCluster)
     return decision
 
 
-def test_all_initial_members_come_to_the_same_cluster() -> None:
-    """Each decides by itself, and the results are equal."""
+def test_all_initial_members_independently_compute_the_same_cluster() -> None:
     decisions = [
         decide(hello(n), INITIAL, others(*(hello(m) for m in (1, 2, 3) if m != n)))
         for n in (1, 2, 3)
@@ -63,7 +64,6 @@ def test_all_initial_members_come_to_the_same_cluster() -> None:
 
 
 def test_the_first_membership_is_the_configured_one_with_incarnations() -> None:
-    """Voters in the order of their ids, addresses as configured."""
     assert new_cluster().membership == Membership(
         tuple(
             Member(
@@ -76,8 +76,8 @@ def test_the_first_membership_is_the_configured_one_with_incarnations() -> None:
 
 
 @pytest.mark.parametrize("present", [(), (2,), (3,)])
-def test_nobody_bootstraps_while_an_initial_member_is_missing(present: tuple[int, ...]) -> None:
-    """A majority is not enough: the missing one might have seen the cluster."""
+def test_bootstrap_waits_while_an_initial_member_is_missing(present: tuple[int, ...]) -> None:
+    """A majority is not enough, because the missing member might already belong to a cluster."""
     decision = decide(hello(1), INITIAL, others(*map(hello, present)))
 
     assert isinstance(decision, Wait)
@@ -86,8 +86,7 @@ def test_nobody_bootstraps_while_an_initial_member_is_missing(present: tuple[int
         assert str(missing) in decision.reason
 
 
-def test_a_cluster_of_one_needs_nobody() -> None:
-    """The only initial member founds at once."""
+def test_a_single_initial_member_bootstraps_immediately() -> None:
     initial = INITIAL[:1]
     decision = decide(hello(1, initial=digest_of(initial)), initial, {})
 
@@ -95,38 +94,37 @@ def test_a_cluster_of_one_needs_nobody() -> None:
     assert [member.id for member in decision.membership.members] == [1]
 
 
-def test_one_that_has_seen_a_cluster_vetoes_a_second_bootstrap() -> None:
-    """An empty node among members joins, even if all initial members are there."""
+def test_an_empty_server_joins_instead_of_bootstrapping_if_a_peer_has_a_cluster() -> None:
     seen = hello(2, cluster_id=b"c" * 16, empty=False)
 
     assert decide(hello(1), INITIAL, others(seen, hello(3))) == Join(b"c" * 16)
 
 
-def test_an_initial_member_that_crashed_before_writing_recognises_its_cluster() -> None:
-    """Its incarnation is in the founding membership, so it completes its own founding, though
-    another founder is away."""
+def test_an_initial_member_that_crashed_during_bootstrap_completes_it() -> None:
+    """Its incarnation is in the initial membership that a peer reports, so it need not wait for the
+    third member.
+    """
     done = hello_after(hello(2), new_cluster())
 
     assert decide(hello(1), INITIAL, others(done)) == new_cluster()
 
 
 def test_a_wiped_initial_member_joins() -> None:
-    """With a new incarnation it is nobody the cluster knows."""
+    """Its new incarnation is not in the cluster's membership."""
     done = hello_after(hello(2), new_cluster())
 
     assert decide(hello(1, 99), INITIAL, others(done, hello(3))) == Join(new_cluster().cluster_id)
 
 
-def test_a_membership_that_has_changed_since_is_not_taken_for_the_first() -> None:
-    """What is written at index 1 must be what the others have there: otherwise join."""
+def test_an_initial_member_joins_if_the_membership_has_changed_since_bootstrap() -> None:
+    """To bootstrap, it would have to write the same entry at index 1 as the other members."""
     changed = Membership((*new_cluster().membership.members, Member(NodeId(4), Incarnation(40))))
     done = replace(hello_after(hello(2), new_cluster()), membership=changed)
 
     assert decide(hello(1), INITIAL, others(done)) == Join(new_cluster().cluster_id)
 
 
-def test_other_initial_members_elsewhere_raise_an_alarm() -> None:
-    """Founders that are configured differently do not found; the message says what to do."""
+def test_a_peer_with_a_different_cluster_initial_setting_raises_an_alarm() -> None:
     decision = decide(hello(1), INITIAL, others(hello(2), hello(3, initial=b"other")))
 
     assert isinstance(decision, Wait)
@@ -136,7 +134,6 @@ def test_other_initial_members_elsewhere_raise_an_alarm() -> None:
 
 
 def test_peers_of_two_clusters_raise_an_alarm() -> None:
-    """Nothing is joined while the configured peers belong to different clusters."""
     decision = decide(
         hello(1),
         INITIAL,
@@ -149,15 +146,14 @@ def test_peers_of_two_clusters_raise_an_alarm() -> None:
     assert decision.alarm
 
 
-def test_a_node_that_is_not_initial_never_founds() -> None:
-    """A node to be added waits for a member, whoever else is there."""
+def test_a_server_that_is_not_an_initial_member_does_not_bootstrap() -> None:
     decision = decide(hello(4), INITIAL, others(hello(1), hello(2), hello(3)))
 
     assert isinstance(decision, Wait)
 
 
-def test_different_directories_never_make_the_same_cluster() -> None:
-    """Any change of an incarnation changes the cluster id: no two foundings can mix."""
+def test_the_cluster_id_depends_on_every_members_incarnation() -> None:
+    """This keeps the servers of two bootstraps from mixing."""
     ids = set()
     for incarnations in itertools.product((1, 2), repeat=3):
         hellos = [hello(n, incarnations[n - 1]) for n in (1, 2, 3)]
@@ -170,14 +166,13 @@ def test_different_directories_never_make_the_same_cluster() -> None:
 
 
 def test_the_digest_of_initial_members_ignores_their_order() -> None:
-    """A file may list them in any order; any other difference shows."""
     assert digest_of(INITIAL) == digest_of(INITIAL[::-1])
     assert digest_of(INITIAL) != digest_of(INITIAL[:2])
     assert digest_of(INITIAL) != digest_of((*INITIAL[:2], replace(INITIAL[2], client="x:1")))
 
 
 class Heard:
-    """A bootstrapper of node 1 and what it has said."""
+    """A Bootstrapper for node 1 that records its decisions and reasons to wait."""
 
     def __init__(self, initial: tuple[InitialMember, ...] = INITIAL) -> None:
         self.decisions: list[NewCluster | Join] = []
@@ -187,8 +182,8 @@ class Heard:
         )
 
 
-def test_the_bootstrapper_decides_once_with_the_hello_that_completes_the_picture() -> None:
-    """Later hellos change nothing; each new reason to wait is told once."""
+def test_the_bootstrapper_decides_once_when_the_last_hello_arrives() -> None:
+    """Until then, each new reason to wait is reported once."""
     heard = Heard()
     heard.it.start()
     heard.it.on_link_up(NodeId(2), hello(2).as_dict())
@@ -202,8 +197,10 @@ def test_the_bootstrapper_decides_once_with_the_hello_that_completes_the_picture
     assert len(heard.waits) == 2
 
 
-def test_what_a_lost_peer_said_does_not_count() -> None:
-    """It may come back wiped: founding with its old hello would leave it out."""
+def test_the_hello_of_a_disconnected_peer_is_discarded() -> None:
+    """The peer may reconnect after a wipe, and a bootstrap with its old incarnation would exclude
+    it.
+    """
     heard = Heard()
     heard.it.on_link_up(NodeId(2), hello(2).as_dict())
     heard.it.on_link_lost(NodeId(2))
@@ -218,7 +215,7 @@ def test_what_a_lost_peer_said_does_not_count() -> None:
 
 
 def test_the_hello_after_bootstrap_shows_the_cluster_and_is_not_empty() -> None:
-    """A joiner stays empty until its log says otherwise."""
+    """After a join, the hello has the cluster id but is still marked as empty."""
     after = hello_after(hello(1), new_cluster())
     assert (after.cluster_id, after.empty) == (new_cluster().cluster_id, False)
     assert after.membership == new_cluster().membership
@@ -248,8 +245,10 @@ def _discovering(*heard, join_only=False):
     return made, decided, shown
 
 
-def test_the_restored_server_is_joined_in_every_order():
-    """Neither the other empty initial members nor a survivor decide first."""
+def test_an_empty_server_joins_the_restored_cluster_for_any_order_of_hellos():
+    """Earlier hellos from empty initial members or from a survivor of the old cluster cause no
+    decision.
+    """
     for order in itertools.permutations([hello(2), hello(3), RESTORED, SURVIVOR]):
         made, decided, _ = _discovering(*order)
         made.end_discovery()
@@ -257,8 +256,10 @@ def test_the_restored_server_is_joined_in_every_order():
 
 
 @pytest.mark.parametrize(("heard", "join_only"), [([SURVIVOR], False), ([], True)])
-def test_one_objection_stops_every_initial_member(heard, join_only):
-    """A survivor counts even after it has stopped."""
+def test_join_only_or_a_survivor_seen_by_one_member_prevents_bootstrap_on_all(heard, join_only):
+    """A survivor is a running member of the old cluster. It counts even after it has
+    disconnected.
+    """
     made, decided, shown = _discovering(hello(2), hello(3), *heard, join_only=join_only)
     made.on_link_lost(SURVIVOR.node_id)
     made.end_discovery()
@@ -268,8 +269,8 @@ def test_one_objection_stops_every_initial_member(heard, join_only):
     assert decided == [Join(b"new")]
 
 
-def test_a_configured_peer_outranks_a_restored_copy():
-    """Testing a backup must not capture a wiped server of the running cluster."""
+def test_the_cluster_of_a_configured_peer_is_preferred_to_a_restored_copy():
+    """Otherwise a wiped server of the running cluster could join a test restore of a backup."""
     _, decided, _ = _discovering(RESTORED, _member_of(b"old", 2, 1, 2, 3))
     assert decided == [Join(b"old")]
 
@@ -290,16 +291,19 @@ def test_a_surviving_minority_is_not_joined():
 
 
 @pytest.mark.parametrize(("level", "published"), [(1, True), (2, False)])
-def test_the_first_membership_withholds_addresses_unless_a_member_is_older(level, published):
-    """The first client must not see them, but every release must compute the same cluster id."""
+def test_the_first_membership_honours_publish_client_unless_a_member_is_an_older_release(
+    level, published
+):
+    """Unpublished addresses must be hidden even from the first client, but every release must
+    compute the same cluster id.
+    """
     own = hello(1, feature_level=2, publish_client=False)
     found = decide(own, INITIAL, others(hello(2, feature_level=2), hello(3, feature_level=level)))
 
     assert found.membership.find(1).publish_client is published
 
 
-def test_an_observer_never_bootstraps():
-    """Not even as the only initial member."""
+def test_an_observer_does_not_bootstrap_even_as_the_only_initial_member():
     decisions, waits = [], []
     Bootstrapper(hello(1, observer=True), INITIAL[:1], decisions.append, waits.append).start()
 
@@ -342,7 +346,9 @@ GROWN_FROM_ONE = _production(2, 3, initial=digest_of(INITIAL[:1]))
     ],
 )
 def test_a_server_at_a_reused_address_neither_joins_nor_bootstraps(callers, setup):
-    """A staging server became a voter of production, to which staging's clients then wrote."""
+    """Otherwise a staging server could become a voter of production, and staging's clients would
+    write to production.
+    """
     decision = _called(callers, **setup)
 
     assert isinstance(decision, Wait)
@@ -368,7 +374,7 @@ def test_a_server_at_a_reused_address_neither_joins_nor_bootstraps(callers, setu
         pytest.param(SHARING_AN_ENTRY, {"join_only": True}, id="listed member is down"),
     ],
 )
-def test_a_replacement_with_an_outdated_list_joins_with_a_warning(callers, setup):
+def test_a_replacement_with_an_outdated_cluster_initial_joins_with_a_warning(callers, setup):
     decision = _called(callers, **setup)
 
     assert decision == Join(b"prod")
@@ -388,24 +394,26 @@ def test_a_replacement_with_an_outdated_list_joins_with_a_warning(callers, setup
         ),
     ],
 )
-def test_a_wait_that_join_would_end_names_the_option(callers, setup):
+def test_the_reason_to_wait_suggests_the_join_option_if_it_would_help(callers, setup):
     assert "--join" in _called(callers, **setup).reason
     assert _called(callers, **setup, join_only=True) == Join(b"prod")
 
 
 @pytest.mark.parametrize("join_only", [False, True])
-def test_a_wait_that_join_would_not_end_does_not_name_the_option(join_only):
+def test_the_reason_to_wait_omits_the_join_option_if_it_would_not_help(join_only):
     assert "--join" not in _called(SAME_NAMES, join_only=join_only).reason
 
 
 @pytest.mark.parametrize("join_only", [False, True])
-def test_a_first_server_that_waits_for_a_quorum_warns_against_a_restart_without_join(join_only):
-    """It stores nothing while it waits, so it forms a second cluster if it next starts first."""
+def test_a_wiped_sole_initial_member_warns_against_a_restart_without_the_join_option(join_only):
+    """It stores nothing while it waits for a quorum, so it would bootstrap a second cluster if it
+    later starts before its peers.
+    """
     decision = _called(GROWN_FROM_ONE[:1], initial=INITIAL[:1], join_only=join_only)
     assert ("--join" in decision.reason) != join_only
 
 
-def test_the_cluster_at_a_configured_address_is_joined_whatever_names_it_uses():
+def test_a_configured_peers_cluster_is_joined_even_if_the_peer_advertises_an_alias():
     staging = _member_of(b"staging", 2, 1, 2, 3)
     reached = replace(staging, initial=b"other", peer="alias:2281")
 
@@ -415,7 +423,7 @@ def test_the_cluster_at_a_configured_address_is_joined_whatever_names_it_uses():
     assert not decision.warning
 
 
-def test_an_outdated_entry_that_leads_to_another_cluster_does_not_capture_a_replacement():
+def test_a_replacement_does_not_join_another_cluster_at_an_outdated_peer_address():
     stranger = replace(_member_of(b"staging", 3, 2, 3), initial=b"other")
     made, decided, _ = _discovering(stranger)
     assert decided == []
@@ -425,7 +433,7 @@ def test_an_outdated_entry_that_leads_to_another_cluster_does_not_capture_a_repl
     assert decided == [Join(b"old")]
 
 
-def test_only_callers_of_the_chosen_cluster_are_admitted():
+def test_incoming_peers_are_admitted_only_from_the_chosen_cluster():
     made, decided, _ = _discovering()
     (caller,) = _production(3)
     assert made.answer_caller(caller) is Answer.DEFER
@@ -439,15 +447,17 @@ def test_only_callers_of_the_chosen_cluster_are_admitted():
     assert made.answer_caller(caller) is Answer.REFUSE
 
 
-def test_a_caller_that_counted_this_directory_in_its_bootstrap_is_admitted_at_once():
+def test_an_incoming_peer_that_bootstrapped_with_this_incarnation_is_admitted_at_once():
     made, decided, _ = _discovering()
 
     assert made.answer_caller(hello_after(hello(2), new_cluster())) is Answer.ADMIT
     assert decided == [new_cluster()]
 
 
-def test_a_caller_that_has_stopped_is_forgotten():
-    """A pod creates its cluster only while its server gives ``JOIN_ONLY`` as the reason to wait."""
+def test_the_alarm_about_an_incoming_peer_clears_after_it_stops_connecting():
+    """A Kubernetes pod creates its cluster only while its server reports ``JOIN_ONLY`` as the
+    reason to wait.
+    """
     clock, decided, waits = [0], [], []
     made = Bootstrapper(
         hello(1), INITIAL, decided.append, waits.append, join_only=True, now_ms=lambda: clock[0]

@@ -1,4 +1,4 @@
-"""Frames between nodes: round trips, splitting at every byte, and refusal of everything else."""
+"""The frame codec between servers: round trips, split reads, and malformed input."""
 
 from __future__ import annotations
 
@@ -43,8 +43,7 @@ def bodies(data: bytes, size: int, bytes_max: int = PEER_FRAME_BYTES_MAX) -> lis
     return found
 
 
-def test_a_batch_of_both_kinds_of_message_survives_the_wire() -> None:
-    """Raft's messages and the node's own travel together, in order."""
+def test_a_batch_of_raft_and_node_messages_round_trips() -> None:
     found = bodies(encode_batch(MIXED), 1_000)
 
     assert [message for body in found for message in decode_body(body)] == MIXED
@@ -59,7 +58,6 @@ def test_a_frame_of_an_older_release_holds_several_messages():
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 7, 64, 10_000])
 def test_frames_are_found_however_the_stream_is_split(size: int) -> None:
-    """Splitting does not depend on where reads end, headers included."""
     batches = [[heartbeat(n)] * n for n in range(1, 5)]
     stream = b"".join(map(encode_batch, batches))
     found = [message for body in bodies(stream, size) for message in decode_body(body)]
@@ -68,15 +66,15 @@ def test_frames_are_found_however_the_stream_is_split(size: int) -> None:
 
 
 @given(st.lists(st.binary(max_size=300), max_size=8), st.integers(1, 400))
-def test_any_stream_split_anywhere_gives_its_frames(payloads: list[bytes], size: int) -> None:
-    """Frames come out as they went in, for any sizes and any read size."""
+def test_arbitrary_frames_are_reassembled_for_any_read_size(
+    payloads: list[bytes], size: int
+) -> None:
     stream = b"".join(peer_codec.HEADER.pack(len(p)) + p for p in payloads)
 
     assert bodies(stream, size) == payloads
 
 
 def test_a_batch_above_the_limit_becomes_several_frames() -> None:
-    """A flush of large messages is cut between messages, order kept."""
     messages = [append(bytes([n]) * (PEER_FRAME_BYTES_MAX // 3)) for n in range(5)]
     found = bodies(encode_batch(messages), 1 << 20)
 
@@ -84,8 +82,8 @@ def test_a_batch_above_the_limit_becomes_several_frames() -> None:
     assert [message for body in found for message in decode_body(body)] == messages
 
 
-def test_a_large_batch_is_heard_piece_by_piece() -> None:
-    """A follower that waits for 8 MiB on a slow link takes its leader for dead."""
+def test_each_large_message_of_a_batch_gets_a_separate_frame() -> None:
+    """A follower that waited for an 8 MiB frame on a slow link would consider its leader dead."""
     messages = [append(bytes(MIB)) for _ in range(7)]
     found = bodies(encode_batch(messages), 65_536)
 
@@ -93,14 +91,13 @@ def test_a_large_batch_is_heard_piece_by_piece() -> None:
     assert len(found) == 7
 
 
-def test_a_single_message_above_the_limit_is_its_producers_fault() -> None:
-    """It cannot be cut and must not be sent."""
+def test_encoding_a_single_message_above_the_frame_limit_raises_value_error() -> None:
     with pytest.raises(ValueError, match="exceeds"):
         encode_batch([append(bytes(PEER_FRAME_BYTES_MAX))])
 
 
-def test_a_control_map_comes_back_as_a_map() -> None:
-    """Control messages are told from batches by their type."""
+def test_a_control_message_is_decoded_as_a_dict() -> None:
+    """The type distinguishes control messages from batches."""
     (body,) = bodies(encode_control({"probe": 1}), 3)
 
     assert decode_body(body) == {"probe": 1}
@@ -124,14 +121,12 @@ def test_a_control_map_comes_back_as_a_map() -> None:
     ],
 )
 def test_a_malformed_body_is_a_protocol_error(plain: object) -> None:
-    """Whatever msgpack can hold and is no batch is refused with the error that closes the link."""
     with pytest.raises(ProtocolError):
         decode_body(msgpack.packb(plain))
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_a_protocol_error_or_a_frame(noise: bytes) -> None:
-    """No input makes the decoder raise anything else."""
+def test_random_bytes_raise_no_exception_other_than_protocol_error(noise: bytes) -> None:
     try:
         decode_body(noise)
     except ProtocolError:
@@ -139,7 +134,6 @@ def test_noise_is_a_protocol_error_or_a_frame(noise: bytes) -> None:
 
 
 def test_an_oversized_frame_is_refused_from_its_header_alone() -> None:
-    """Nothing of it is buffered first."""
     splitter = FrameSplitter(100)
 
     with pytest.raises(ProtocolError, match="exceeds 100"):
@@ -147,14 +141,12 @@ def test_an_oversized_frame_is_refused_from_its_header_alone() -> None:
 
 
 def test_a_frame_of_exactly_the_limit_passes() -> None:
-    """The limit itself is allowed."""
     frame = peer_codec.HEADER.pack(100) + bytes(100)
 
     assert bodies(frame, 17, bytes_max=100) == [bytes(100)]
 
 
-def test_node_messages_of_every_type_are_told_from_rafts() -> None:
-    """A NamedTuple of the node is not handed to Raft's codec."""
+def test_a_node_message_round_trips_without_being_mistaken_for_a_raft_message() -> None:
     (body,) = bodies(encode_batch([DigestSample(4096, 2**64 - 1)]), 50)
 
     assert decode_body(body) == [DigestSample(4096, 2**64 - 1)]

@@ -38,7 +38,7 @@ async def test_a_part_of_a_frame_is_reported_as_an_empty_batch():
     assert [call.args[1] for call in owner.on_batch.call_args_list] == [[], [MESSAGE]]
 
 
-async def test_bytes_before_the_handshake_are_not_contact():
+async def test_a_partial_frame_before_the_handshake_is_not_reported():
     """Only an admitted member may keep an election timer from expiring."""
     owner = Owner()
 
@@ -47,8 +47,8 @@ async def test_bytes_before_the_handshake_are_not_contact():
     owner.on_batch.assert_not_called()
 
 
-async def test_a_socket_that_the_peer_has_reset_may_refuse_options():
-    """On macOS, the owner did not learn of such a link, and resetting it raised an error."""
+async def test_a_link_can_be_opened_and_reset_although_setsockopt_fails():
+    """On macOS, setsockopt fails on a socket that the peer has reset."""
     raw = Mock(socket.socket, family=socket.AF_INET)
     raw.setsockopt.side_effect = OSError(errno.EINVAL, "Invalid argument")
     transport = Mock(get_extra_info={"socket": raw}.get, is_closing=lambda: False)

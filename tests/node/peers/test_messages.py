@@ -41,8 +41,7 @@ SAMPLES: list[PeerMessage] = [
 
 
 @pytest.mark.parametrize("message", SAMPLES, ids=lambda message: type(message).__name__)
-def test_every_message_survives_the_wire(message: PeerMessage) -> None:
-    """Packing and unpacking gives an equal message."""
+def test_every_message_round_trips(message: PeerMessage) -> None:
     fields = msgpack.unpackb(msgpack.packb(to_wire(message)))
 
     assert from_wire(fields) == message
@@ -66,12 +65,11 @@ def test_every_message_survives_the_wire(message: PeerMessage) -> None:
     ],
 )
 def test_malformed_messages_are_refused(fields: list[Any]) -> None:
-    """Whatever a peer sends, the answer is ValueError."""
     with pytest.raises(ValueError, match=r"peer message|must be"):
         from_wire(fields)
 
 
-def test_messages_may_have_grown_or_not_yet() -> None:
-    """Another version's: what is missing has its default, what is unknown is ignored."""
+def test_missing_fields_get_defaults_and_unknown_fields_are_ignored() -> None:
+    """This keeps different releases compatible."""
     assert from_wire([102, 1, []]) == SessionHeartbeats(1, [], has_space=True)
     assert from_wire([100, [b"x"], "new"]) == Forward([b"x"])

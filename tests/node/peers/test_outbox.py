@@ -1,4 +1,4 @@
-"""Which peer gets its messages first."""
+"""PeerOutbox: the order in which messages are sent to peers, and which are deferred."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ COMMIT = Index(7)
 
 
 def commit(to: NodeId, index: int, read_round: int = 0) -> Heartbeat:
-    """News of a commit index, or a heartbeat proper."""
+    """Return a commit notification, or a real heartbeat if ``read_round`` is set."""
     return Heartbeat(to, LEADER, Incarnation(1), Term(1), Index(index), Term(1), read_round)
 
 
@@ -26,7 +26,7 @@ def entries(to: NodeId) -> AppendEntries:
 
 
 class Sent:
-    """An outbox, and what has left it."""
+    """An outbox and the batches that it has sent."""
 
     def __init__(self) -> None:
         self.batches: list[tuple[NodeId, list[Any]]] = []
@@ -37,18 +37,17 @@ class Sent:
         return True
 
     def add(self, *messages: Message) -> None:
-        """As the core hands them over."""
+        """Queue Raft messages."""
         for message in messages:
             self.outbox.add_raft(message, COMMIT)
 
     def peers(self) -> list[NodeId]:
-        """Who has been sent to since, in order."""
+        """Return the recipients since the last call, in order."""
         taken, self.batches = self.batches, []
         return [peer for peer, _ in taken]
 
 
-def test_deferred_commits_go_last_and_only_the_newest() -> None:
-    """They are taken once."""
+def test_commit_notifications_are_deferred_and_only_the_newest_per_peer_is_sent() -> None:
     sent = Sent()
     sent.add(commit(FOLLOWER, 6), commit(OTHER, 6), commit(FOLLOWER, 7))
     sent.outbox.send()
@@ -62,8 +61,7 @@ def test_deferred_commits_go_last_and_only_the_newest() -> None:
     assert sent.peers() == []
 
 
-def test_heartbeats_and_entries_never_wait() -> None:
-    """One wants an answer, the others a place in the log."""
+def test_heartbeats_and_entries_are_not_deferred() -> None:
     sent = Sent()
     sent.add(commit(FOLLOWER, 7, read_round=3), entries(OTHER))
     sent.outbox.send()
@@ -71,8 +69,8 @@ def test_heartbeats_and_entries_never_wait() -> None:
     assert sent.peers() == [FOLLOWER, OTHER]
 
 
-def test_a_round_replaces_the_one_queued_before_it() -> None:
-    """News of a commit stays, because it may reach further than a round's commit index."""
+def test_a_heartbeat_replaces_the_queued_heartbeat_of_an_earlier_read_round() -> None:
+    """A commit notification is kept, because its index may be higher than the heartbeat's."""
     sent = Sent()
     sent.outbox.forwarded(FOLLOWER)
     deferred, newest = commit(FOLLOWER, 7), commit(FOLLOWER, 6, read_round=4)
@@ -82,8 +80,8 @@ def test_a_round_replaces_the_one_queued_before_it() -> None:
     assert sent.batches == [(FOLLOWER, [deferred, newest])]
 
 
-def test_what_is_committed_is_acknowledged_last() -> None:
-    """The leader counts on any other acknowledgement."""
+def test_only_acknowledgements_of_committed_entries_are_deferred() -> None:
+    """The leader needs the other acknowledgements to commit."""
     sent = Sent()
     accepted = [AppendAccepted(LEADER, FOLLOWER, Incarnation(2), Term(1), Index(i)) for i in (7, 8)]
     sent.add(accepted[0])
@@ -98,8 +96,8 @@ def test_what_is_committed_is_acknowledged_last() -> None:
     assert sent.batches == [(LEADER, [accepted[1]])]
 
 
-def test_a_node_whose_clients_write_is_told_at_once() -> None:
-    """Until two ticks after its last command."""
+def test_commits_are_not_deferred_for_a_peer_that_recently_forwarded_a_write() -> None:
+    """This lasts for two ticks after the peer's last command."""
     sent = Sent()
     sent.outbox.forwarded(FOLLOWER)
     sent.outbox.tick()
@@ -115,7 +113,9 @@ def test_a_node_whose_clients_write_is_told_at_once() -> None:
 
 
 def test_a_majority_gets_the_entries_first() -> None:
-    """With this node: one of two, two of four; of them those whose clients wait."""
+    """Together with the leader, one of two peers or two of four form a majority. Peers that have
+    forwarded writes come first.
+    """
     sent = Sent()
     peers = [NodeId(node) for node in (2, 3, 4, 5)]
     sent.outbox.forwarded(NodeId(4))
@@ -132,8 +132,8 @@ def test_a_majority_gets_the_entries_first() -> None:
     assert sent.peers() == [4, 2]
 
 
-def test_a_deferred_commit_leaves_with_any_other_message() -> None:
-    """Entries replace it, because they carry the commit index."""
+def test_a_deferred_commit_is_sent_along_with_any_other_message() -> None:
+    """AppendEntries replaces the notification, because it carries the commit index."""
     sent = Sent()
     sent.add(commit(FOLLOWER, 7), commit(OTHER, 7), entries(FOLLOWER))
     sent.outbox.add(OTHER, "something else")

@@ -1,4 +1,4 @@
-"""Who is dialled and who may talk: members, candidates, and nobody else."""
+"""Roster: which peers are dialled, and which are admitted as members or candidates."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CLUSTER = b"c" * 16
 
 
 def member(node: int, incarnation: int = 0, role: MemberRole = MemberRole.VOTER) -> Member:
-    """A member; its incarnation is 10 × its id unless told."""
+    """Return a member. The incarnation defaults to 10 × its id."""
     return Member(NodeId(node), Incarnation(incarnation or node * 10), role, f"h{node}:2281")
 
 
@@ -28,7 +28,7 @@ def membership(*nodes: int) -> Membership:
 
 
 def hello(node: int, incarnation: int = 0, **changes: object) -> Hello:
-    """A node of the cluster introduces itself."""
+    """Return the hello of a server of the cluster."""
     plain = Hello(NodeId(node), Incarnation(incarnation or node * 10), bytes(8), cluster_id=CLUSTER)
     return replace(plain, **changes)  # type: ignore[arg-type]  # names are the fields' own
 
@@ -40,8 +40,7 @@ def roster(*nodes: int, own: int = 1) -> Roster:
     return made
 
 
-def test_members_are_dialled_where_the_membership_says() -> None:
-    """Everybody but oneself; the old voters too while a change is joint."""
+def test_all_other_members_are_dialled_including_old_voters_of_a_joint_change() -> None:
     made = roster(1, 2, 3)
     made.set_members(Membership(membership(1, 2).members, membership(1, 4).members), 11)
 
@@ -49,12 +48,11 @@ def test_members_are_dialled_where_the_membership_says() -> None:
 
 
 def test_a_node_without_membership_dials_its_configured_peers() -> None:
-    """It is to found a cluster or to join one."""
     assert roster().targets() == {2: "c2:1", 3: "c3:1"}
 
 
-def test_a_configured_dial_address_wins() -> None:
-    """NAT and fault proxies: the membership's address is not used."""
+def test_a_configured_dial_address_overrides_the_membership() -> None:
+    """This supports NAT and fault-injection proxies."""
     made = Roster(NodeId(1), {NodeId(2): "c2:1"}, {NodeId(2): "proxy:9"})
     made.set_members(membership(1, 2), 1)
 
@@ -62,8 +60,7 @@ def test_a_configured_dial_address_wins() -> None:
     assert made.addresses(NodeId(2)) == ("proxy:9",)
 
 
-def test_a_member_that_moved_is_looked_for_elsewhere() -> None:
-    """Where the log has it, where it has said that it is, where it is configured."""
+def test_addresses_returns_the_listed_then_the_announced_then_the_configured_one() -> None:
     made = roster(1, 2, 3)
     made.note_address(NodeId(2), "moved:1")
 
@@ -72,8 +69,7 @@ def test_a_member_that_moved_is_looked_for_elsewhere() -> None:
     assert made.addresses(NodeId(4)) == ()
 
 
-def test_a_listed_incarnation_is_a_member() -> None:
-    """Voters and learners alike."""
+def test_a_voter_or_learner_with_the_listed_incarnation_is_admitted_as_a_member() -> None:
     made = roster(1, 2, 3)
     made.set_members(Membership((*membership(1, 2).members, member(3, 30, MemberRole.LEARNER))), 11)
 
@@ -101,8 +97,8 @@ def test_an_old_voter_is_a_member_while_the_change_is_joint() -> None:
     ],
     ids=["stranger", "old-disk", "other-cluster", "version", "address", "own-id"],
 )
-def test_everybody_else_is_refused_with_a_reason(peer: Hello, complaint: str) -> None:
-    """The reason is what the other side logs, so it must name the fault."""
+def test_an_invalid_peer_is_refused_with_a_reason(peer: Hello, complaint: str) -> None:
+    """The refused peer logs the reason, so it must name the fault."""
     verdict = roster(1, 2, 3).judge(hello(1), peer)
 
     assert verdict.standing is Standing.REFUSED
@@ -113,13 +109,12 @@ def test_everybody_else_is_refused_with_a_reason(peer: Hello, complaint: str) ->
 @pytest.mark.parametrize(
     "peer", [hello(2, 99, empty=True), hello(4, empty=True)], ids=["wiped", "new"]
 )
-def test_an_empty_newcomer_is_a_candidate(peer: Hello) -> None:
-    """Wiped members and nodes to add may introduce themselves and nothing more."""
+def test_a_wiped_or_new_server_is_a_candidate(peer: Hello) -> None:
+    """A candidate may send only its hello."""
     assert roster(1, 2, 3).judge(hello(1), peer).standing is Standing.CANDIDATE
 
 
 def test_a_candidate_becomes_a_member_when_the_membership_lists_it() -> None:
-    """Its new incarnation has been added by a committed change."""
     made = roster(1, 2, 3)
     newcomer = hello(2, 99, empty=True)
     made.set_members(Membership((member(1), member(2, 99, MemberRole.LEARNER), member(3))), 12)
@@ -127,8 +122,7 @@ def test_a_candidate_becomes_a_member_when_the_membership_lists_it() -> None:
     assert made.judge(hello(1), newcomer).standing is Standing.MEMBER
 
 
-def test_initial_members_are_candidates_for_each_other() -> None:
-    """Before there is a cluster no message flows; only configured peers may come."""
+def test_before_bootstrap_configured_peers_are_candidates_and_others_are_refused() -> None:
     own = hello(1, cluster_id=b"", empty=True)
     made = roster()
 
@@ -137,23 +131,25 @@ def test_initial_members_are_candidates_for_each_other() -> None:
     assert made.judge(own, replace(own, node_id=NodeId(7))).standing is Standing.REFUSED
 
 
-def test_an_initial_member_that_is_not_ready_is_a_candidate_even_if_listed() -> None:
-    """It has no log yet: messages before it knows its cluster would be lost anyway."""
+def test_a_listed_member_without_a_cluster_id_is_only_a_candidate() -> None:
+    """It has no log yet, so messages sent to it would be lost."""
     late = hello(2, cluster_id=b"", empty=True)
 
     assert roster(1, 2, 3).judge(hello(1), late).standing is Standing.CANDIDATE
 
 
-def test_a_joining_node_believes_its_configured_peers() -> None:
-    """It knows no membership, but it knows the cluster."""
+def test_a_joining_node_admits_only_its_configured_peers_as_members() -> None:
+    """It has the cluster id but no membership yet."""
     own = hello(1, 99, empty=True)
 
     assert roster().judge(own, hello(2)).standing is Standing.MEMBER
     assert roster().judge(own, hello(5)).standing is Standing.REFUSED
 
 
-def test_a_node_that_slept_believes_a_newer_membership_that_lists_both() -> None:
-    """Its own log knows only members that are gone; without this it could never catch up."""
+def test_a_lagging_node_adopts_a_newer_membership_that_lists_it_and_the_sender() -> None:
+    """The other members in its log have since been removed, so it could otherwise never
+    catch up.
+    """
     made = roster(1, 2, 3)
     own = hello(1, index=10)
     new = hello(5, index=50, membership=membership(1, 5, 6))
@@ -174,17 +170,18 @@ def test_a_node_that_slept_believes_a_newer_membership_that_lists_both() -> None
     ],
     ids=["not-newer", "without-us", "without-it", "other-cluster", "empty"],
 )
-def test_no_other_membership_is_believed(peer: Hello) -> None:
-    """A removed node must not talk itself back in."""
+def test_a_stale_or_untrustworthy_membership_in_a_hello_is_not_adopted(peer: Hello) -> None:
+    """A removed server must not be able to readmit itself."""
     made = roster(1, 2, 3)
 
     assert not made.adopt_membership(hello(1, index=10), peer)
     assert made.judge(hello(1, index=10), peer).standing is not Standing.MEMBER
 
 
-def test_a_joining_node_believes_the_newest_membership_a_member_shows() -> None:
-    """Its configured peers may all follow a leader it was not configured with; only that leader
-    can let it in, and must not be turned away."""
+def test_a_joining_node_adopts_the_newest_membership_from_a_members_hello() -> None:
+    """The leader may not be one of its configured peers. Only the leader can add the node, so the
+    node must not refuse it.
+    """
     own = hello(1, 99, empty=True)
     made = roster()
 
@@ -195,16 +192,17 @@ def test_a_joining_node_believes_the_newest_membership_a_member_shows() -> None:
     assert made.judge(own, hello(6, index=60)).standing is Standing.MEMBER
 
 
-def test_a_joining_node_believes_nobody_who_is_no_member_himself() -> None:
-    """One that was removed shows what it knew, for ever."""
+def test_a_joining_node_ignores_a_membership_that_does_not_list_its_sender() -> None:
+    """A removed server keeps announcing its last membership forever."""
     own = hello(1, 99, empty=True)
 
     assert not roster().adopt_membership(own, hello(2, index=50, membership=membership(1, 5)))
 
 
-def test_who_has_joined_is_believed_in_the_same_life() -> None:
-    """Where every other member was wiped once and has joined again, only such nodes can tell a
-    wiped one who the members are."""
+def test_a_node_that_has_joined_announces_a_usable_membership_without_a_restart() -> None:
+    """If all other members were wiped and have rejoined, only such nodes can give a wiped server
+    the membership.
+    """
     joined = Roster(NodeId(2), {}, {})
     empty = hello(2, empty=True)
     assert joined.introduction(empty, 0) == empty
@@ -217,17 +215,20 @@ def test_who_has_joined_is_believed_in_the_same_life() -> None:
     assert wiped.judge(hello(1, empty=True), shown).standing is Standing.MEMBER
 
 
-def test_who_was_let_in_by_a_lost_leader_is_a_candidate_again() -> None:
-    """It has entries, perhaps even the one that lists it, and nobody else knows it: it was never
-    replaced or removed, and need not be emptied."""
+def test_a_joining_node_whose_addition_was_lost_is_a_candidate_again() -> None:
+    """A failed leader sent it entries, perhaps including the one that lists it. It was never
+    replaced or removed, so it need not be wiped.
+    """
     listed = Membership((member(1), member(2, 99, MemberRole.JOINING), member(3)))
     guest = hello(2, 99, index=28, membership=listed, empty=True)
 
     assert roster(1, 2, 3).judge(hello(1), guest).standing is Standing.CANDIDATE
 
 
-def test_who_was_let_in_by_a_lost_leader_believes_a_member_it_has_never_heard_of() -> None:
-    """The leader of today, who alone can let it in again, may have joined while it was down."""
+def test_a_joining_node_whose_addition_was_lost_admits_an_unknown_leader() -> None:
+    """Only the current leader can add the node again, and that leader may have joined while the
+    node was down.
+    """
     own = hello(2, 99, empty=True)
     guest = roster(1, 3)
     guest.set_members(Membership((member(1), member(2, 99, MemberRole.JOINING), member(3))), 28)
@@ -238,8 +239,7 @@ def test_who_was_let_in_by_a_lost_leader_believes_a_member_it_has_never_heard_of
     assert 4 in guest.targets()
 
 
-def test_a_shown_membership_is_forgotten_once_the_log_has_caught_up() -> None:
-    """From then on only the log counts."""
+def test_an_adopted_membership_is_discarded_once_the_log_has_caught_up() -> None:
     made = roster(1, 2, 3)
     made.adopt_membership(hello(1, index=10), hello(5, index=50, membership=membership(1, 5)))
     made.set_members(membership(1, 2), 50)
@@ -247,8 +247,7 @@ def test_a_shown_membership_is_forgotten_once_the_log_has_caught_up() -> None:
     assert made.targets() == {2: "h2:2281"}
 
 
-def test_a_hello_survives_the_wire() -> None:
-    """Every field, the membership included."""
+def test_a_hello_round_trips() -> None:
     sent = hello(
         2,
         2**64 - 1,
@@ -265,7 +264,7 @@ def test_a_hello_survives_the_wire() -> None:
 
 
 def test_unknown_keys_of_a_hello_are_ignored() -> None:
-    """The next version may say more."""
+    """A later release may add keys."""
     assert peer_hello.from_wire({**hello(2).to_wire(), "weather": "fine"}) == hello(2)
 
 
@@ -283,13 +282,14 @@ def test_unknown_keys_of_a_hello_are_ignored() -> None:
     ],
 )
 def test_a_malformed_hello_is_a_protocol_error(changes: dict[str, object]) -> None:
-    """The link is closed; nothing else happens."""
     with pytest.raises(ProtocolError):
         peer_hello.from_wire({**hello(2).to_wire(), **changes})
 
 
 def test_a_server_below_the_feature_level_is_refused():
-    """0.1.0 does not check the level itself, and would apply the log with other results."""
+    """Release 0.1.0 does not check the level itself, and would apply the log with different
+    results.
+    """
     made = roster(1, 2, 3)
     made.set_feature_level(2)
 

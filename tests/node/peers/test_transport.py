@@ -1,4 +1,4 @@
-"""Links over real loopback sockets: identity, redial, bounds, and who hears what."""
+"""PeerTransport over real loopback sockets: identity checks, redialling, limits and callbacks."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ N1, N2 = NodeId(1), NodeId(2)
 
 
 class Node:
-    """A transport, its handler and what it has heard."""
+    """A transport with a handler that records its callbacks in ``heard``."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Node:
         )
         self.heard: list[tuple[Any, ...]] = []
         self.checks: list[int] = []
-        """For each call of ``before_input``, how much had been heard by then."""
+        """For each call of ``before_input``, the number of callbacks recorded before it."""
         self._changed = asyncio.Event()
 
     def before_input(self) -> None:
@@ -87,7 +87,7 @@ class Node:
         self._changed.set()
 
     async def until(self, done: Callable[[], object]) -> None:
-        """Wait for something heard to make ``done`` true."""
+        """Wait until a callback makes ``done`` true."""
         while not done():
             self._changed.clear()
             await self._changed.wait()
@@ -144,7 +144,7 @@ async def connected_pair(start: Start) -> tuple[Node, Node]:
 
 @pytest.mark.parametrize("cause", ["Connection refused", "no peer handshake"])
 async def test_both_ends_report_a_link_that_works_in_one_direction(start, cause):
-    """The listed port is closed, or belongs to a program that hangs up."""
+    """The listed port is closed, or belongs to a program that closes each connection."""
     first, second = await start(1), await start(2)
     async with await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", 0) as other:
         wrong = f"127.0.0.1:{other.sockets[0].getsockname()[1]}"
@@ -163,8 +163,7 @@ async def test_both_ends_report_a_link_that_works_in_one_direction(start, cause)
     assert second.transport.link_faults() == [LinkFault(1, 2, "", NO_CONNECTION_ARRIVES)]
 
 
-async def test_a_planned_stop_is_announced(start):
-    """Until the peer connects again."""
+async def test_a_peer_that_shuts_down_is_marked_as_stopped_until_it_reconnects(start):
     first, second = await connected_pair(start)
     second.transport.close()
     await first.hears("lost", 2)
@@ -176,7 +175,7 @@ async def test_a_planned_stop_is_announced(start):
 
 
 class RawPeer:
-    """A peer made of a plain stream, for what no decent peer does."""
+    """A peer on a plain stream, which can violate the protocol."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -209,7 +208,7 @@ class RawPeer:
 
 
 def raw_hello(node: int = 2, incarnation: int = 20, **changes: Any) -> dict[str, Any]:
-    """Node 2's hello, or what differs from it."""
+    """Return node 2's hello with the given changes."""
     plain = Hello(NodeId(node), Incarnation(incarnation), b"raw-peer", cluster_id=CLUSTER)
     return replace(plain, **changes).to_wire()
 
@@ -225,17 +224,16 @@ async def raw_listener(node: Node) -> tuple[socket.socket, RawPeer]:
 
 
 async def lonely(start: Start) -> Node:
-    """Node 1, which lists a node 2 that nobody listens for."""
+    """Start node 1, with an unreachable node 2 in its membership."""
     first = await start(1)
     first.transport.set_members(members((1, 10, first.address), (2, 20, "127.0.0.1:1")))
     return first
 
 
-# --- pure ---------------------------------------------------------------------------------------
+# --- helper functions -----------------------------------------------------------------------------
 
 
-def test_redials_start_fast_double_and_stop_growing() -> None:
-    """20 ms at first, 2 s at most, whatever the attempt."""
+def test_the_redial_delay_doubles_from_20_ms_up_to_a_maximum() -> None:
     delays = [dial_delay_ms(attempt, lambda _: 0) for attempt in range(40)]
 
     assert delays[:4] == [20, 40, 80, 160]
@@ -243,8 +241,10 @@ def test_redials_start_fast_double_and_stop_growing() -> None:
     assert delays[-1] == DIAL_DELAY_MS_MAX
 
 
-def test_jitter_takes_away_at_most_half() -> None:
-    """Two nodes that lost each other do not redial in step, and none redials at once."""
+def test_jitter_shortens_the_redial_delay_by_at_most_half() -> None:
+    """Two disconnected nodes should not redial in lockstep, and neither should redial
+    immediately.
+    """
     for attempt in range(12):
         longest = dial_delay_ms(attempt, lambda _: 0)
         shortest = dial_delay_ms(attempt, lambda n: n - 1)
@@ -256,14 +256,14 @@ def test_jitter_takes_away_at_most_half() -> None:
     ("address", "parts"),
     [("h1:2281", ("h1", 2281)), ("[::1]:80", ("::1", 80)), ("10.0.0.1:1", ("10.0.0.1", 1))],
 )
-def test_addresses_are_split(address: str, parts: tuple[str, int]) -> None:
-    """Names, IPv4 and bracketed IPv6."""
+def test_split_address_accepts_names_ipv4_and_bracketed_ipv6(
+    address: str, parts: tuple[str, int]
+) -> None:
     assert split_address(address) == parts
 
 
 @pytest.mark.parametrize("address", ["", "h1", "h1:", ":80", "h1:0", "h1:65536", "h1:x"])
 def test_bad_addresses_are_refused(address: str) -> None:
-    """A host and a port between 1 and 65535, nothing else."""
     with pytest.raises(ValueError, match="host:port"):
         split_address(address)
 
@@ -272,7 +272,6 @@ def test_bad_addresses_are_refused(address: str) -> None:
 
 
 async def test_batches_arrive_in_order_with_the_senders_identity(start: Start) -> None:
-    """One send is one batch; what is sent first arrives first."""
     first, second = await connected_pair(start)
     for index in range(3):
         assert first.transport.send(N2, [DigestSample(index, 0), DigestSample(index, 1)])
@@ -285,15 +284,13 @@ async def test_batches_arrive_in_order_with_the_senders_identity(start: Start) -
     assert all(what[1:3] == (1, 10) for what in second.heard if what[0] == "messages")
 
 
-async def test_a_send_without_a_link_is_dropped(start: Start) -> None:
-    """The caller learns it at once."""
+async def test_send_returns_false_without_a_link(start: Start) -> None:
     first = await start(1)
 
     assert not first.transport.send(N2, [DigestSample(1, 1)])
 
 
 async def test_a_lost_peer_is_reported_at_once_and_redialled(start: Start) -> None:
-    """EOF tells the handler; when the peer is back, so is the link."""
     first, second = await connected_pair(start)
     second.transport.close()
     await first.hears("lost", 2)
@@ -309,10 +306,12 @@ async def test_a_lost_peer_is_reported_at_once_and_redialled(start: Start) -> No
 
 
 @pytest.mark.parametrize("answer", [Answer.DEFER, Answer.REFUSE])
-async def test_an_empty_server_that_turns_a_caller_away_is_dialled_without_backoff(
+async def test_an_empty_server_that_rejects_a_connection_is_redialled_without_backoff(
     start, monkeypatch, answer
 ):
-    """After a quick restart, it heard from no caller in time, and bootstrapped a second cluster."""
+    """Otherwise, after a quick restart, no peer would reach it in time, and it would bootstrap a
+    second cluster.
+    """
     monkeypatch.setattr(module, "dial_delay_ms", lambda _attempt, _jitter: 3_600_000)
     empty, calls = await start(2, cluster_id=b"", empty=True), []
     empty.transport.start(empty, lambda hello: calls.append(hello) or answer)
@@ -326,8 +325,8 @@ async def test_an_empty_server_that_turns_a_caller_away_is_dialled_without_backo
     assert empty.heard == []
 
 
-async def test_a_new_handler_hears_of_the_links_that_are_up(start: Start) -> None:
-    """Bootstrap hands over to the node without new connections."""
+async def test_a_new_handler_is_notified_of_existing_links(start: Start) -> None:
+    """After bootstrap, the node takes over the transport without reconnecting."""
     first, _ = await connected_pair(start)
     first.heard.clear()
     first.transport.start(first)
@@ -335,11 +334,10 @@ async def test_a_new_handler_hears_of_the_links_that_are_up(start: Start) -> Non
     assert ("up", 2, 20) in first.heard
 
 
-async def test_a_slow_name_server_keeps_nobody_out(
+async def test_a_peer_is_reached_despite_slow_dns_and_a_dead_first_address(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What a dial did not wait for serves the next, and an address that is dead is not the only
-    one."""
+    """A lookup that outlives one dial attempt is used by the next."""
     real, answer = socket.getaddrinfo, threading.Event()
     first, second = await start(1), await start(2)
     port = int(second.address.rpartition(":")[2])
@@ -362,14 +360,14 @@ async def test_a_slow_name_server_keeps_nobody_out(
     await first.until(lambda: first.transport.connected() == (2,))
 
 
-async def test_the_address_of_a_link_keeps_its_interface() -> None:
-    """Without it nobody can dial fe80::1."""
+async def test_a_link_local_ipv6_address_keeps_its_interface() -> None:
+    """Without the interface, fe80::1 cannot be dialled."""
     (found,) = await PeerNames().addresses("fe80::1%lo", 2281, 1)
     assert found == "fe80::1%lo"
 
 
-async def test_a_malformed_name_is_diagnosed_as_a_name(start):
-    """Python's own error speaks of a codec."""
+async def test_a_malformed_host_name_is_reported_as_invalid(start):
+    """Python's own error message only mentions a codec."""
     first = await start(1)
     first.transport.set_members(members((1, 10, first.address), (2, 20, "127.0.0..2:2281")))
 
@@ -390,7 +388,7 @@ async def test_a_malformed_name_is_diagnosed_as_a_name(start):
     ],
 )
 async def test_a_refusal_carries_its_cause(start, monkeypatch, sent, cause, subject):
-    """The last case is that of releases up to 0.5.0, which send none."""
+    """The last case is a refusal from a release up to 0.5.0, which sends only the text."""
     first, second = await start(1), await start(2)
     monkeypatch.setattr(second.roster, "judge", lambda *_: Verdict(Standing.REFUSED, sent))
     first.transport.set_members(members((1, 10, first.address), (2, 20, second.address)))
@@ -402,7 +400,6 @@ async def test_a_refusal_carries_its_cause(start, monkeypatch, sent, cause, subj
 
 
 async def test_a_removed_member_loses_its_links(start: Start) -> None:
-    """Both directions end, and it is not let in again."""
     first, second = await connected_pair(start)
     first.transport.set_members(members((1, 10, first.address)))
     await second.hears("lost", 1)
@@ -411,16 +408,16 @@ async def test_a_removed_member_loses_its_links(start: Start) -> None:
     assert not first.transport.send(N2, [DigestSample(1, 1)])
 
 
-async def test_updates_of_a_node_reach_its_peers(start: Start) -> None:
-    """A hello on a live link replaces the first one."""
+async def test_an_updated_hello_is_delivered_to_connected_peers(start: Start) -> None:
     first, second = await connected_pair(start)
     second.heard.clear()
     first.transport.introduce(replace(first.hello, version="next"))
     await second.hears("up", 1, 10)
 
 
-async def test_updates_during_an_introduction_are_not_lost(start: Start) -> None:
-    """What has changed between our hello and the answer to it is told after the answer."""
+async def test_a_hello_updated_during_the_handshake_is_sent_after_the_handshake(
+    start: Start,
+) -> None:
     first = await start(1)
     listener, peer = await raw_listener(first)
     assert (await peer.next())["version"] == ""
@@ -432,8 +429,10 @@ async def test_updates_during_an_introduction_are_not_lost(start: Start) -> None
     listener.close()
 
 
-async def test_a_node_that_joins_dials_whom_its_peer_has_shown(start: Start) -> None:
-    """The leader that must let it in may be nobody it was configured with, and not dial it."""
+async def test_a_joining_node_dials_the_members_listed_in_a_peers_hello(start: Start) -> None:
+    """The leader that must add the node may not be a configured peer, and may not dial the node
+    itself.
+    """
     fourth = await start(4)
     joining = await start(2, peers={N1: "127.0.0.1:1"}, cluster_id=b"", empty=True)
     shown = members((1, 10, "127.0.0.1:1"), (4, 40, fourth.address))
@@ -448,8 +447,10 @@ async def test_a_node_that_joins_dials_whom_its_peer_has_shown(start: Start) -> 
     await peer.close()
 
 
-async def test_a_node_says_when_it_is_not_empty_any_more(start: Start) -> None:
-    """It has joined, and a committed entry lists it: others may believe what it shows."""
+async def test_a_joined_node_sends_a_non_empty_hello_once_its_membership_is_committed(
+    start: Start,
+) -> None:
+    """From then on, peers may adopt the membership in its hello."""
     joining = await start(2, peers={N1: "127.0.0.1:1"}, empty=True)
     peer = await RawPeer.dial(joining)
     peer.say(raw_hello(1, 10))
@@ -465,8 +466,9 @@ async def test_a_node_says_when_it_is_not_empty_any_more(start: Start) -> None:
     await peer.close()
 
 
-async def test_a_candidate_is_reported_but_its_messages_are_not(start: Start) -> None:
-    """A wiped node under a known id: hello yes, messages only once it is a member."""
+async def test_a_candidates_link_is_reported_but_its_messages_are_dropped_until_it_is_a_member(
+    start: Start,
+) -> None:
     first = await lonely(start)
     wiped = await RawPeer.dial(first)
     wiped.say(raw_hello(incarnation=99, empty=True))
@@ -497,10 +499,10 @@ async def test_a_candidate_is_reported_but_its_messages_are_not(start: Start) ->
     ],
     ids=["stranger", "old-disk", "other-cluster", "wrong-address"],
 )
-async def test_who_does_not_belong_is_told_why_and_closed(
+async def test_a_refused_peer_is_sent_the_reason_and_disconnected(
     start: Start, hello: dict[str, Any], complaint: str
 ) -> None:
-    """The refusal travels, so that the other side's log names the reason."""
+    """The peer can then log the reason."""
     first = await lonely(start)
     peer = await RawPeer.dial(first)
     peer.say(hello)
@@ -511,10 +513,10 @@ async def test_who_does_not_belong_is_told_why_and_closed(
     await peer.close()
 
 
-async def test_a_refused_peer_that_insists_is_logged_once(
+async def test_repeated_refusals_of_one_peer_are_logged_once(
     start: Start, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It dials every two seconds until somebody acts."""
+    """A refused peer redials every two seconds until an operator intervenes."""
     first = await lonely(start)
     for _ in range(3):
         peer = await RawPeer.dial(first)
@@ -536,8 +538,9 @@ async def test_a_refused_peer_that_insists_is_logged_once(
     ],
     ids=["http", "no-msgpack", "batch-first", "probe-first", "bad-hello"],
 )
-async def test_noise_instead_of_a_hello_ends_the_connection(start: Start, noise: bytes) -> None:
-    """Nothing is answered and nothing is reported."""
+async def test_invalid_data_instead_of_a_hello_closes_the_connection_without_a_reply(
+    start: Start, noise: bytes
+) -> None:
     first = await lonely(start)
     peer = await RawPeer.dial(first)
     peer.writer.write(noise)
@@ -547,8 +550,7 @@ async def test_noise_instead_of_a_hello_ends_the_connection(start: Start, noise:
     await peer.close()
 
 
-async def test_noise_from_a_member_ends_the_link(start: Start) -> None:
-    """A malformed frame is a protocol error; the peer is reported lost."""
+async def test_a_malformed_frame_from_a_member_is_reported_as_a_lost_link(start: Start) -> None:
     first = await lonely(start)
     peer = await RawPeer.dial(first)
     peer.say(raw_hello())
@@ -558,8 +560,10 @@ async def test_noise_from_a_member_ends_the_link(start: Start) -> None:
     await peer.close()
 
 
-async def test_a_silent_connection_is_closed(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who says nothing must not hold one of the few places for strangers."""
+async def test_a_connection_that_sends_no_hello_times_out(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It must not occupy one of the few slots for pending handshakes."""
     monkeypatch.setattr(module, "HELLO_TIMEOUT_S", 0.01)
     first = await lonely(start)
     peer = await RawPeer.dial(first)
@@ -568,8 +572,9 @@ async def test_a_silent_connection_is_closed(start: Start, monkeypatch: pytest.M
     await peer.close()
 
 
-async def test_strangers_are_few(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Past the bound a new connection is closed before its hello."""
+async def test_a_connection_over_the_limit_on_pending_handshakes_is_closed(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "HANDSHAKES_MAX", 1)
     first = await start(1)
     silent = await RawPeer.dial(first)
@@ -580,15 +585,14 @@ async def test_strangers_are_few(start: Start, monkeypatch: pytest.MonkeyPatch) 
     await late.close()
 
 
-async def test_the_handler_can_look_for_a_stall_before_it_hears_anything(start):
-    """The first check precedes the report of the first link."""
+async def test_before_input_is_called_before_the_first_link_is_reported(start):
+    """The handler uses this callback to detect a stall of the process."""
     first, _ = await connected_pair(start)
 
     assert first.checks[0] == 0
 
 
-def test_a_stall_is_looked_for_once_per_turn_of_the_loop() -> None:
-    """However many sockets have something to say in that turn."""
+def test_the_stall_check_runs_once_per_event_loop_iteration() -> None:
     checks: list[float] = []
     now = 5.0
     before_input = once_per_turn(lambda: now, lambda: checks.append(now))
@@ -604,8 +608,9 @@ def test_a_stall_is_looked_for_once_per_turn_of_the_loop() -> None:
 # --- one identity, two connections --------------------------------------------------------------
 
 
-async def test_the_same_process_may_reconnect(start: Start) -> None:
-    """The new connection takes over; nobody is reported lost."""
+async def test_a_second_connection_of_the_same_process_is_accepted_without_a_lost_link(
+    start: Start,
+) -> None:
     first = await lonely(start)
     old = await RawPeer.dial(first)
     old.say(raw_hello())
@@ -621,8 +626,12 @@ async def test_the_same_process_may_reconnect(start: Start) -> None:
     await new.close()
 
 
-async def test_a_connection_given_up_behind_a_partition_ends_nothing(start: Start) -> None:
-    """It arrives late, takes the place of the good one and ends: its process is still there."""
+async def test_a_stale_connection_that_arrives_late_does_not_report_the_peer_as_lost(
+    start: Start,
+) -> None:
+    """A connection that the peer abandoned during a partition can arrive late, replace the working
+    one, and close.
+    """
     first, second = await connected_pair(start)
     late = await RawPeer.dial(first)
     late.say(raw_hello(process=second.hello.process))
@@ -630,12 +639,14 @@ async def test_a_connection_given_up_behind_a_partition_ends_nothing(start: Star
     seen = len(first.heard)
     await late.close()
 
-    await first.until(lambda: ("up", 2, 20) in first.heard[seen:])  # the dialler has come back
+    await first.until(lambda: ("up", 2, 20) in first.heard[seen:])  # the peer has redialled
     assert ("lost", 2) not in first.heard
 
 
-async def test_a_process_that_is_succeeded_is_lost_all_the_same(start: Start) -> None:
-    """Its last connection ends when the next process is there already, which counts from then."""
+async def test_a_restarted_peer_is_reported_lost_and_then_up_when_its_old_connection_closes(
+    start: Start,
+) -> None:
+    """The new process connects before the last connection of the old one closes."""
     first = await start(1)
     listener, dialled = await raw_listener(first)
     dialled.say(raw_hello())
@@ -652,10 +663,10 @@ async def test_a_process_that_is_succeeded_is_lost_all_the_same(start: Start) ->
     await next_life.close()
 
 
-async def test_a_second_live_process_with_one_identity_is_refused_and_alarmed(
+async def test_a_second_live_process_with_the_same_identity_is_refused_and_logged(
     start: Start, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The first answers the probe, so somebody has copied a data directory."""
+    """The first process answers the probe, so its data directory must have been copied."""
     first = await lonely(start)
     old = await RawPeer.dial(first)
     old.say(raw_hello())
@@ -674,7 +685,9 @@ async def test_a_second_live_process_with_one_identity_is_refused_and_alarmed(
 
 @pytest.mark.uncompiled
 async def test_a_process_that_reconnects_during_its_probe_is_probed_again(start, monkeypatch):
-    """The first probe ends with its link, and the copy is refused when the second is answered."""
+    """The first probe is cancelled with its link. The duplicate process is refused when the second
+    probe is answered.
+    """
     monkeypatch.setattr(module, "PROBE_TIMEOUT_S", 60)
     first = await lonely(start)
     old, copy, new = [await RawPeer.dial(first) for _ in range(3)]
@@ -704,10 +717,9 @@ async def test_a_process_that_reconnects_during_its_probe_is_probed_again(start,
         await peer.close()
 
 
-async def test_a_dead_connection_gives_way_to_a_new_process(
+async def test_a_new_process_is_admitted_if_the_old_one_does_not_answer_the_probe(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first does not answer the probe: it is reported lost and the second let in."""
     monkeypatch.setattr(module, "PROBE_TIMEOUT_S", 0.01)
     first = await lonely(start)
     dead = await RawPeer.dial(first)
@@ -727,8 +739,8 @@ async def test_a_dead_connection_gives_way_to_a_new_process(
 
 
 @pytest.mark.slow
-async def test_a_full_queue_drops_the_newest_batch(start: Start) -> None:
-    """A peer that does not read costs bounded memory, and the sender is told."""
+async def test_send_returns_false_when_the_queue_of_a_peer_is_full(start: Start) -> None:
+    """This bounds the memory used for a peer that does not read."""
     first = await start(1)
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
@@ -749,7 +761,7 @@ async def test_a_full_queue_drops_the_newest_batch(start: Start) -> None:
     listener.close()
 
 
-async def test_a_reset_discards_queued_messages_and_the_link_returns(start):
+async def test_a_reset_discards_queued_messages_and_the_link_reconnects(start):
     """A follower would otherwise wait for the rest of a former leader's large message."""
     first, second = await connected_pair(start)
     for _ in range(12):
