@@ -90,8 +90,10 @@ def test_a_range_is_omitted_if_its_ends_round_to_the_same_figure():
     assert row[2] == "123"
 
 
-def test_a_second_run_is_checked_cell_by_cell(capsys: pytest.CaptureFixture[str]) -> None:
-    """A slower machine moves the rates but not the ratios. An absent cell does not pass."""
+def test_a_second_run_is_checked_against_the_published_range_of_each_cell(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """A slower machine changes the rates but not the ratios. A missing cell fails the check."""
     published = rounds({"zookeeper": (90, 100, 110), "coord": (180, 200, 220)})
 
     def verdicts(second: dict[str, Any]) -> tuple[bool, list[str]]:
@@ -105,8 +107,8 @@ def test_a_second_run_is_checked_cell_by_cell(capsys: pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize(("first", "second"), [(3, 3), (5, 5), (4, 1), (2, 7)])
-def test_the_chance_of_a_miss_is_exact(first: int, second: int) -> None:
-    """Against all ways in which the ranks can be shared between two runs."""
+def test_miss_chance_matches_an_exhaustive_count(first: int, second: int) -> None:
+    """A miss means that the second run's median lies outside the first run's range."""
     ranks, misses = range(first + second), []
     for ours in itertools.combinations(ranks, first):
         median = [rank for rank in ranks if rank not in ours][second // 2]
@@ -125,8 +127,8 @@ def _no_servers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_no_servers")
-def test_a_healthy_cluster_outlives_failures_and_each_trial_is_saved(tmp_path, monkeypatch):
-    """A client's error or an expired deadline costs one trial, and an interruption none."""
+def test_a_run_continues_after_failed_trials_and_saves_each_result(tmp_path, monkeypatch):
+    """A client error or a timeout loses one trial. A KeyboardInterrupt loses no finished trial."""
     monkeypatch.setattr(Coord, "is_ready", lambda _: True)
     path, saved = tmp_path / "run.json", []
 
@@ -151,7 +153,7 @@ def test_a_healthy_cluster_outlives_failures_and_each_trial_is_saved(tmp_path, m
 
 @pytest.mark.usefixtures("_no_servers")
 def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A broken cluster fails the rest of its trials. Others and the next block still run."""
+    """A broken cluster fails its remaining trials. Other clusters and the next block still run."""
     monkeypatch.setattr(Coord, "is_ready", lambda _: False)
     rates, ports = iter([1, 5, None, 6, 7]), []
 
@@ -172,8 +174,8 @@ def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyP
     assert "coord set-64x1, rounds 2, 3." in failures
 
 
-def test_a_light_load_that_fell_behind_is_reported() -> None:
-    """Its CPU figure is extrapolated."""
+def test_a_light_load_that_misses_its_fixed_rate_is_reported() -> None:
+    """The CPU figure of such a trial is extrapolated."""
     found = outcome(record("coord", 199, case="light"), record("zookeeper", 80, case="light"))
 
     assert report.remarks(found)[-1].endswith("fixed rate: zookeeper light, round 1.")
@@ -226,8 +228,9 @@ def row_of(found: dict[str, Any], key: str) -> results.Row:
 
 
 @pytest.mark.parametrize(("ours", "is_met"), [(150, True), (149, False)])
-def test_more_is_better_for_rates(ours: float, is_met: bool) -> None:
-    """A rate meets its target from the median ratio on, whatever single trials say."""
+def test_a_rate_meets_its_target_if_the_median_ratio_is_at_least_the_target(
+    ours: float, is_met: bool
+) -> None:
     theirs = [record("zookeeper", value) for value in (1, 100, 1_000)]
     row = row_of(outcome(record("coord-compiled", ours), *theirs), "set-64x1.ops_s")
 
@@ -236,8 +239,10 @@ def test_more_is_better_for_rates(ours: float, is_met: bool) -> None:
 
 
 @pytest.mark.parametrize(("ours", "is_met"), [(200, True), (199, False)])
-def test_less_is_better_for_latencies(ours: float, is_met: bool) -> None:
-    """A latency meets its target up to the ratio: half the time at twice the rate."""
+def test_a_latency_meets_its_target_if_the_ratio_is_at_most_the_target(
+    ours: float, is_met: bool
+) -> None:
+    """`record` derives the latency from the rate, so twice the rate gives half the latency."""
     row = row_of(
         outcome(record("coord-compiled", ours), record("zookeeper", 100)), "set-64x1.p99_us"
     )
@@ -247,7 +252,7 @@ def test_less_is_better_for_latencies(ours: float, is_met: bool) -> None:
 
 @pytest.mark.parametrize(("ours", "is_met"), [(250, True), (251, False)])
 def test_write_gaps_have_an_absolute_target(ours: float, is_met: bool) -> None:
-    """What a failover may last does not depend on ZooKeeper."""
+    """The allowed duration of a failover does not depend on ZooKeeper's result."""
     row = row_of(
         outcome(record("coord-compiled", ours, case="failover-kill")),
         "failover-kill.write_gap_max_ms",
@@ -257,16 +262,14 @@ def test_write_gaps_have_an_absolute_target(ours: float, is_met: bool) -> None:
     assert row.is_met is is_met
 
 
-def test_nothing_is_claimed_without_zookeeper() -> None:
-    """Without anything to compare with a target is neither met nor missed."""
+def test_a_target_is_neither_met_nor_missed_without_a_zookeeper_result() -> None:
     row = row_of(outcome(record("coord-compiled", 100)), "set-64x1.ops_s")
 
     assert row.is_met is None
     assert row.ratios == {}
 
 
-def test_targets_are_those_of_the_project() -> None:
-    """Every line of the project's table is a metric with its target."""
+def test_metrics_have_the_expected_performance_targets() -> None:
     targets = {metric.key: metric.target for metric in METRICS if metric.target}
 
     assert targets == {
@@ -311,8 +314,7 @@ def test_targets_are_those_of_the_project() -> None:
 # --- the plan -----------------------------------------------------------------------------------
 
 
-def test_systems_take_turns() -> None:
-    """A case's trials are adjacent, and the first system changes each round."""
+def test_the_plan_alternates_the_order_of_the_systems_between_rounds() -> None:
     names = ["set-64x1", "get-64x1"]
     (block,) = plan(Scale(rounds=2, jvm_warmup=40), ["zookeeper", "coord"], names)
 
@@ -339,8 +341,8 @@ def test_no_figure_is_published_twice() -> None:
     assert len(set(labels)) == len(labels)
 
 
-def test_memory_and_failover_get_new_clusters() -> None:
-    """One system at a time, and idle sessions without a warm-up."""
+def test_the_idle_and_memory_cases_get_a_new_cluster_for_each_system() -> None:
+    """Only the memory case has a warm-up, which is a trial whose round is None."""
     blocks = plan(Scale(probe_rounds=1), ["zookeeper", "coord"], ["idle", "memory"])
 
     assert [[(trial.round, trial.system) for trial in block] for block in blocks] == [
@@ -362,22 +364,21 @@ def test_the_large_tree_has_one_system_at_a_time_and_a_warm_jvm() -> None:
 
 
 def test_failovers_are_spread_over_the_rounds() -> None:
-    """All failovers asked for happen, and every round has its share."""
     blocks = plan(Scale(probe_rounds=3, failovers=31), ["coord"], ["failover-kill"])
 
     assert [len(block[1:]) for block in blocks] == [11, 10, 10]
 
 
 @pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 70), (QUICK, 9)])
-def test_a_comparison_of_both_builds_fits_its_time(scale: Scale, limit_min: float) -> None:
-    """By the estimates of its parts, with a margin of a tenth."""
+def test_the_estimated_duration_of_a_full_comparison_is_within_the_limit(
+    scale: Scale, limit_min: float
+) -> None:
     blocks = plan(scale, list(PUBLISHED_SYSTEMS), run.cases_of(None))
 
     assert sum(map(estimate_s, blocks)) * 1.1 < limit_min * 60
 
 
-def test_the_slow_leader_cases_fit_their_time() -> None:
-    """Each trial has its own cluster."""
+def test_slow_leader_trials_get_one_cluster_each_and_fit_in_15_minutes() -> None:
     blocks = plan(Scale(), list(PUBLISHED_SYSTEMS), list(GROUPS["slow-leader"]))
 
     assert [sum(it.round is not None for it in block) for block in blocks] == [1] * 18
@@ -387,8 +388,7 @@ def test_the_slow_leader_cases_fit_their_time() -> None:
 # --- the page -----------------------------------------------------------------------------------
 
 
-def test_the_page_keeps_what_is_not_generated(tmp_path: Path) -> None:
-    """Only what stands between the markers is replaced, however often."""
+def test_write_docs_replaces_only_the_text_between_the_markers(tmp_path: Path) -> None:
     page = tmp_path / "performance.md"
     page.write_text(
         "above\n<!-- begin: comparison -->\nold\n<!-- end: comparison -->\nbelow\n",
@@ -420,8 +420,8 @@ def page(tmp_path, monkeypatch):
     return page
 
 
-def test_the_readme_has_the_figures_of_the_page():
-    """Every row is there. If this fails, run ``python -m bench.readme``."""
+def test_the_readme_has_the_figures_of_the_performance_page():
+    """If this fails, run ``python -m bench.readme``."""
     table = readme.table(report.PAGE.read_text(encoding="utf-8"))
 
     assert table in readme.README.read_text(encoding="utf-8")
@@ -429,7 +429,7 @@ def test_the_readme_has_the_figures_of_the_page():
 
 
 @pytest.mark.usefixtures("page")
-def test_a_published_run_reaches_the_readme():
+def test_publishing_a_run_updates_the_readme():
     rates = [record("coord", rate, case="sustained") for rate in (1_000, 2_000, 9_000)]
 
     run.publish(outcome(*rates))
@@ -461,7 +461,7 @@ def test_a_run_replaces_only_the_sections_that_it_measured(tmp_path, page) -> No
     assert parts()[1] == published
 
 
-def test_what_an_application_does_is_published_alone_and_with_ratios(tmp_path, page):
+def test_application_cases_are_published_in_a_separate_section_with_ratios(tmp_path, page):
     (block,) = plan(Scale(), ["zookeeper", "coord"], list(GROUPS["application"]))
     rates = {"zookeeper": 100, "coord": 300}
     trials = [it for it in block if it.round == 0]
@@ -473,7 +473,7 @@ def test_what_an_application_does_is_published_alone_and_with_ratios(tmp_path, p
     assert [path.name for path in tmp_path.glob("*.json")] == ["application.json"]
 
 
-def test_the_reads_are_published_alone_and_without_ratios(tmp_path, page):
+def test_read_cases_are_published_in_a_separate_section_without_ratios(tmp_path, page):
     stale = [
         record(system, 1, case="stale-reads") | {"figures": {"after_one_percent": share}}
         for system, share in (("zookeeper", 0.5), ("coord", 0))
@@ -495,7 +495,9 @@ def test_the_reads_are_published_alone_and_without_ratios(tmp_path, page):
 
 @pytest.mark.usefixtures("_no_servers")
 def test_a_system_can_have_two_clusters_that_fail_separately(monkeypatch):
-    """A release without the setting loses only the trials that need it."""
+    """A release that lacks the setting for linearizable reads fails only the trials that
+    need it.
+    """
 
     def refuse(_):
         raise ServersError("unknown setting")
@@ -508,7 +510,7 @@ def test_a_system_can_have_two_clusters_that_fail_separately(monkeypatch):
     assert [it["figures"].get("port") for it in records] == [0, None, 0] * 2
 
 
-def test_a_program_that_already_has_the_port_is_not_measured(tmp_path):
+def test_starting_the_servers_fails_if_the_port_is_in_use(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
         servers = Coord(tmp_path, other.getsockname()[1], 1)
         with pytest.raises(ServersError, match="choose another --port"):
@@ -516,7 +518,7 @@ def test_a_program_that_already_has_the_port_is_not_measured(tmp_path):
 
 
 @pytest.mark.integration
-def test_the_takeover_from_a_killed_holder_reaches_the_table(tmp_path, monkeypatch):
+def test_the_takeover_time_after_a_lock_holder_is_killed_is_reported(tmp_path, monkeypatch):
     """A holder that released its lock would be replaced before the takeover period had passed."""
     monkeypatch.setitem(takeover.SETTINGS, "coord", {"tuned_s": (3.0, 0.8)})
     ((_warmup, trial),) = plan(Scale(probe_rounds=1), ["coord"], ["takeover"])
@@ -530,7 +532,6 @@ def test_the_takeover_from_a_killed_holder_reaches_the_table(tmp_path, monkeypat
 
 
 def test_results_of_another_format_are_refused(tmp_path: Path) -> None:
-    """A file that some other version wrote is not misread."""
     path = tmp_path / "results.json"
     results.write(path, outcome(record("coord", 1)))
     assert results.read(path)["records"][0]["system"] == "coord"
@@ -544,7 +545,7 @@ def test_results_of_another_format_are_refused(tmp_path: Path) -> None:
 
 
 def drawing(text: str) -> ET.Element:
-    """The chart as elements: it must be well-formed."""
+    """Parse the chart, which fails unless it is well-formed XML."""
     return ET.fromstring(text)  # noqa: S314
 
 
@@ -556,8 +557,8 @@ def bars(text: str) -> list[tuple[str, float, float]]:
     ]
 
 
-def test_bars_point_right_where_we_are_better() -> None:
-    """A rate above and a latency below ZooKeeper's both rise from 1× to the right."""
+def test_chart_bars_point_right_if_coord_is_better_than_zookeeper() -> None:
+    """A higher rate and a lower latency both extend from 1× to the right."""
     text = charts.ratios(results.rows(outcome(record("coord", 400), record("zookeeper", 100))))
     (rate_kind, rate_x, rate_width), (late_kind, late_x, late_width) = bars(text)
 
@@ -566,8 +567,7 @@ def test_bars_point_right_where_we_are_better() -> None:
     assert "prefers-color-scheme: dark" in text
 
 
-def test_bars_end_at_one_where_we_are_worse() -> None:
-    """A bar to the left ends where a bar to the right begins."""
+def test_chart_bars_end_at_the_ratio_1_if_coord_is_worse_than_zookeeper() -> None:
     worse = charts.ratios(results.rows(outcome(record("coord", 50), record("zookeeper", 100))))
     kind, start, width = bars(worse)[0]
     one_line = next(
@@ -580,13 +580,11 @@ def test_bars_end_at_one_where_we_are_worse() -> None:
     assert math.isclose(start + width, one_line, abs_tol=0.2)
 
 
-def test_a_chart_without_results_is_still_a_chart() -> None:
-    """No ratio at all gives an empty scale."""
+def test_a_chart_without_results_is_well_formed_and_has_no_bars() -> None:
     assert bars(charts.ratios([])) == []
 
 
-def test_growth_is_told_as_a_power() -> None:
-    """Level cost is the power 0, cost in proportion the power 1."""
+def test_the_growth_exponent_is_0_for_constant_cost_and_1_for_linear_cost() -> None:
     points = [{"x": 10.0**n, "level": 7.0, "even": 3.0 * 10**n} for n in range(1, 5)]
 
     assert math.isclose(growth.exponent(points, "level"), 0, abs_tol=1e-9)
@@ -594,8 +592,8 @@ def test_growth_is_told_as_a_power() -> None:
     assert growth.exponent(points[:1], "even") == 0
 
 
-def test_every_curve_has_a_panel() -> None:
-    """Each curve is drawn from the figures that it names, restarts beside the log's length."""
+def test_every_growth_curve_has_a_panel_in_the_chart() -> None:
+    """The log-length curve also measures restarts, which get an additional panel."""
     curves = {
         curve.name: [
             {"x": float(x), **{figure: 5.0 + x for figure, _ in curve.drawn}}
@@ -614,8 +612,7 @@ def test_every_curve_has_a_panel() -> None:
     assert len(list(chart.iter(f"{SVG}polyline"))) == wanted
 
 
-def test_metrics_have_names_of_their_own() -> None:
-    """Keys tell metrics apart."""
+def test_metric_keys_are_unique() -> None:
     keys = [metric.key for metric in METRICS]
 
     assert len(set(keys)) == len(keys)

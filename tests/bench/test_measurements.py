@@ -11,8 +11,10 @@ from bench import costs, sizing, writers
 from bench.servers import ServersError
 
 
-def test_deferred_work_is_charged_to_the_sets_that_were_done(monkeypatch):
-    """The flush and the sync count, and half the rate does not halve the CPU figure."""
+def test_the_cost_per_set_includes_deferred_work(monkeypatch):
+    """Deferred work means the final flush and sync. The CPU figure is scaled to the intended rate,
+    so reaching half that rate does not halve it.
+    """
     used = SimpleNamespace(cpu_s=50, bytes=9_000, dirty=0)
 
     def work(*_):
@@ -37,7 +39,7 @@ def test_deferred_work_is_charged_to_the_sets_that_were_done(monkeypatch):
 
 
 def test_writes_before_a_stall_do_not_count_as_recovery(monkeypatch):
-    """Otherwise the measurement would end inside the gap."""
+    """Otherwise the measurement would end during the stall."""
     clock = itertools.count(step=0.125)
     monkeypatch.setattr(writers, "time", SimpleNamespace(monotonic=lambda: next(clock)))
     lines = (b"%d\n" % count for count in [1, 2, *[3] * 20, *range(4, 10), *[9] * 99])

@@ -40,7 +40,7 @@ def reads_block():
     return block
 
 
-def test_only_the_linearizable_cases_have_the_setting_and_each_runs_its_own_build(tmp_path):
+def test_only_linearizable_cases_set_linearizable_reads_and_trials_use_the_right_build(tmp_path):
     trials = [it for it in reads_block() if it.round == 0 and it.system != "zookeeper"]
 
     assert len(trials) == 2 * len(GROUPS["reads"])

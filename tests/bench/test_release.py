@@ -1,4 +1,4 @@
-"""The verdict and the table of the comparison with a release, and its open loop."""
+"""The comparison of a candidate with a baseline release: verdict, table and open-loop load."""
 
 from __future__ import annotations
 
@@ -45,13 +45,13 @@ def test_latency_has_a_wider_margin_on_loopback_than_at_a_distance():
     assert Comparison(rounds, is_distant=True).verdict() == "slower"
 
 
-def test_one_unlucky_process_does_not_fail_a_load():
+def test_a_slowdown_in_a_third_of_the_rounds_passes():
     rounds = [pair(dict.fromkeys(FIGURES, 50))] * 3 + [pair()] * 6
 
     assert Comparison(rounds).verdict() == "ok"
 
 
-def test_further_rounds_decide_a_doubtful_load():
+def test_an_inconclusive_comparison_is_decided_by_more_rounds():
     rounds = [pair({"p50": 2})] * 6 + [pair()] * 3
 
     assert Comparison(rounds).needs_more_rounds()
@@ -75,7 +75,7 @@ def test_a_run_that_compared_nothing_fails():
 
 
 @pytest.mark.parametrize("baseline", [FIGURES, FAILED])
-def test_one_error_of_the_candidate_fails(baseline):
+def test_one_error_of_the_candidate_fails_the_comparison(baseline):
     rounds = [pair()] * 8 + [{"baseline": baseline, "candidate": FAILED}]
 
     assert Comparison(rounds).verdict() == "errors"
@@ -98,7 +98,7 @@ def test_an_error_of_the_baseline_does_not_hide_a_slowdown_in_the_other_rounds()
 
 
 @pytest.mark.parametrize("count", [0, 2])
-def test_a_load_that_was_hardly_measured_fails(count):
+def test_a_comparison_with_too_few_rounds_fails(count):
     rounds = [pair()] * count
 
     assert Comparison(rounds).fails()

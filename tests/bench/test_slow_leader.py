@@ -9,7 +9,7 @@ from bench.slow_leader import Write, summarize
 
 
 def figures(duration_s):
-    """Those of 30 s of writes that take ``duration_s(start)`` each."""
+    """The summary of 30 s of writes that take ``duration_s(start)`` each."""
     writes, now_s = [], -2.0
     while now_s < 30:
         writes.append(Write(now_s, min(now_s + duration_s(now_s), 30)))
@@ -43,20 +43,20 @@ def test_service_is_normal_after_the_last_slow_second(duration_s, normal_after_s
         pytest.param(lambda at: 99 if at > 0 else 0.004, 30_000, id="never answered"),
     ],
 )
-def test_service_that_does_not_return_gets_the_length_of_the_trial(duration_s, longest_ms):
+def test_without_a_recovery_the_recovery_time_is_the_length_of_the_trial(duration_s, longest_ms):
     found = figures(duration_s)
 
     assert (found["is_back"], found["normal_after_s"]) == (False, 30)
     assert found["longest_ms"] == pytest.approx(longest_ms, rel=0.01)
 
 
-def test_a_machine_that_was_slow_before_the_fault_can_recover():
+def test_recovery_is_measured_against_the_latency_before_the_fault():
     found = figures(lambda at: 3 if 0 < at < 1 else 0.03)
 
     assert found["normal_after_s"] == pytest.approx(3, abs=0.1)
 
 
-def test_only_these_cases_need_root(monkeypatch):
+def test_the_slow_leader_cases_need_root_and_the_default_cases_do_not(monkeypatch):
     monkeypatch.setattr(limits, "missing", lambda: "")
     assert run.cases_of(["slow-leader"]) == ["slow-link", "slow-cpu"]
     monkeypatch.setattr(limits, "missing", lambda: "root")
