@@ -1,4 +1,4 @@
-"""What can be checked of docker-compose.yml without a container engine."""
+"""Checks of docker-compose.yml that need no container engine."""
 
 from __future__ import annotations
 
@@ -23,16 +23,15 @@ def _with_dependencies(name):
         yield from _with_dependencies(each)
 
 
-def test_each_image_has_one_builder_that_its_users_depend_on():
-    """Three builds of one tag raced, and the workers' image was not built at all."""
+def test_each_image_is_built_by_one_service_that_its_users_depend_on():
+    """Several builds of one tag would race, and an image without a builder would be missing."""
     builders = {name: each["image"] for name, each in SERVICES.items() if "build" in each}
     assert set(Counter(builders.values()).values()) == {1}
     for name, service in SERVICES.items():
         assert service["image"] in map(builders.get, _with_dependencies(name)), name
 
 
-def test_servers_hold_only_their_own_keys_and_the_demo_cannot_reach_them():
-    """Only the gateway joins the two networks."""
+def test_servers_mount_only_their_own_keys_and_share_a_network_only_with_the_gateway():
     for number in (1, 2, 3):
         node = SERVICES[f"node{number}"]
         mount = f"cert{number}:/certs/server-{number}"
@@ -45,28 +44,27 @@ def test_servers_hold_only_their_own_keys_and_the_demo_cannot_reach_them():
 
 
 @pytest.mark.parametrize("variable", ["COORD_COMPILED", "COORD_KERBEROS"])
-def test_only_compose_builds_without_a_compiler_by_default(variable):
-    """The first start compiled for minutes before anything ran."""
+def test_compilation_is_off_by_default_in_compose_and_on_in_the_dockerfile(variable):
+    """Otherwise the first start with Compose would compile for minutes before anything runs."""
     for name in ("certs", "gateway"):
         assert SERVICES[name]["build"]["args"][variable] == f"${{{variable}:-0}}"
     assert f"ARG {variable}=1\n" in (ROOT / "Dockerfile").read_text(encoding="utf-8")
 
 
-def test_log_options_come_with_their_driver():
-    """Docker's default driver may be journald, which rejects them."""
+def test_every_service_sets_the_json_file_log_driver():
+    """Docker's default driver may be journald, which rejects the log options."""
     assert {each["logging"]["driver"] for each in SERVICES.values()} == {"json-file"}
 
 
 @pytest.mark.parametrize("name", ["certs", "node1", "worker1"])
-def test_the_commands_exist(name):
-    """With their options."""
+def test_the_cli_accepts_the_command_line_of_each_service(name):
     service = SERVICES[name]
     understand([*service.get("entrypoint", ["coord"]), *service["command"]][1:])
 
 
 @pytest.mark.needs("haproxy")
 async def test_the_demo_template_routes_to_the_leader(coord_cluster, tmp_path):
-    """HAProxy accepts it with and without workers."""
+    """HAProxy accepts the rendered file with and without workers."""
     text = read_template(str(ROOT / "deploy/haproxy/demo.cfg.j2"))
     async with connect(coord_cluster.hosts) as client:
         renderer = Renderer(client, tmp_path / "cfg", text, check="haproxy -c -dW -f {}")
