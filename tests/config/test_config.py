@@ -1,4 +1,4 @@
-"""Layers, origins, ranges, relations, and messages that name what is wrong and what is near."""
+"""Loading the server's configuration: precedence of sources, validation and error messages."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def loaded(
 
 
 def complaint(**changes: Any) -> str:
-    """What is said about the base configuration with changes (``__`` for the dot)."""
+    """The error message for the base configuration with these changes (``__`` for the dot)."""
     keys = {key.replace("__", "."): value for key, value in changes.items()}
     with pytest.raises(ConfigError) as caught:
         loaded({**BASE, **keys})
@@ -45,8 +45,7 @@ def in_file(directory: Path, content: str) -> Path:
     return file
 
 
-def test_defaults_are_a_whole_configuration() -> None:
-    """Only id, directory and members must be given; the rest has defaults that hold together."""
+def test_only_the_id_directory_and_members_are_required() -> None:
     config = loaded()
 
     assert config.node.id == 1
@@ -57,7 +56,7 @@ def test_defaults_are_a_whole_configuration() -> None:
 
 
 def test_flags_win_over_environment_over_file_over_default(tmp_path: Path) -> None:
-    """Each layer hides those below it, key by key, and the origin says which one it was."""
+    """The precedence applies to each key separately, and `describe` reports the source."""
     file = in_file(
         tmp_path,
         '[raft]\nheartbeat_ms = 90\nstuck_commit_ms = "3s"\n'
@@ -77,21 +76,18 @@ def test_flags_win_over_environment_over_file_over_default(tmp_path: Path) -> No
     assert shown["raft.election_timeout_ms_min"] == ("400ms", "default")
 
 
-def test_describe_names_every_key() -> None:
-    """What is shown is what there is."""
+def test_describe_lists_every_key() -> None:
     assert [key for key, _, _ in describe(loaded())] == list(OPTIONS)
 
 
-def test_what_describe_shows_can_be_given_back() -> None:
-    """Values are written in a form that the parsers take."""
+def test_the_output_of_describe_loads_as_the_same_configuration() -> None:
     config = loaded({**BASE, "peers.dial": "2=proxy:1,3=proxy:2", "peers.insecure": "yes"})
     again = loaded({key: value for key, value, _ in describe(config)})
 
     assert again.plain == config.plain
 
 
-def test_a_file_may_use_tables_for_members_and_dial(tmp_path: Path) -> None:
-    """The form that reads best in TOML means the same as the text form."""
+def test_cluster_initial_and_peers_dial_may_be_toml_tables(tmp_path: Path) -> None:
     file = in_file(
         tmp_path,
         '[node]\nid = 2\ndir = "d"\n'
@@ -107,16 +103,15 @@ def test_a_file_may_use_tables_for_members_and_dial(tmp_path: Path) -> None:
     assert config.peers.dial == {1: "127.0.0.1:9"}
 
 
-def test_a_list_of_members_is_as_good(tmp_path: Path) -> None:
-    """One string per member."""
+def test_cluster_initial_may_be_a_toml_list(tmp_path: Path) -> None:
     file = in_file(tmp_path, '[cluster]\ninitial = ["1=127.0.0.1:1", "2=127.0.0.1:2"]\n')
     flags = {key: value for key, value in BASE.items() if key != "cluster.initial"}
 
     assert [member.id for member in loaded(flags, {}, file).cluster.initial] == [1, 2]
 
 
-def test_advertised_addresses_come_from_the_members_then_from_where_it_listens() -> None:
-    """An explicit setting wins over both."""
+def test_advertised_addresses_default_to_the_member_list_then_the_listen_addresses() -> None:
+    """An explicit setting overrides both."""
     listed = loaded({**BASE, "node.client": "127.0.0.2:1", "node.peer": "127.0.0.2:2"}).node
     assert (listed.advertise_client, listed.advertise_peer) == ("127.0.0.1:2181", "127.0.0.1:2281")
 
@@ -136,7 +131,7 @@ def test_advertised_addresses_come_from_the_members_then_from_where_it_listens()
         ("[cluster]\nintial = 'x'\n", "cluster.initial"),
     ],
 )
-def test_an_unknown_key_is_refused_and_the_nearest_named(
+def test_an_unknown_key_is_rejected_with_a_suggestion(
     tmp_path: Path, content: str, near: str
 ) -> None:
     """A misspelt key must not be silently ignored."""
@@ -147,8 +142,8 @@ def test_an_unknown_key_is_refused_and_the_nearest_named(
     assert str(file) in str(caught.value)
 
 
-def test_an_unknown_variable_of_a_section_is_refused() -> None:
-    """Variables of other programs of the family are left alone."""
+def test_an_unknown_environment_variable_in_a_known_section_is_rejected() -> None:
+    """Variables that belong to other coord programs, such as COORD_HOSTS, are ignored."""
     others = {"COORD_HOSTS": "h:1", "COORD_PARENT_FD": "3", "COORDINATES": "x"}
     assert loaded(BASE, others).origins == loaded(BASE).origins
 
@@ -159,8 +154,8 @@ def test_an_unknown_variable_of_a_section_is_refused() -> None:
 DIGEST = "super:qW/HnTfCSoQpB5G8LgkwT3IbiFc="
 
 
-def test_words_come_as_a_list_a_text_or_a_star(tmp_path: Path) -> None:
-    """However they are written, each stands once and in order; none at all is a choice too."""
+def test_four_letter_words_may_be_a_list_a_string_or_a_star(tmp_path: Path) -> None:
+    """The words are sorted and deduplicated. An empty string disables all of them."""
     assert loaded({**BASE, "zookeeper.words": "stat, ruok,ruok"}).zookeeper.words == (
         "ruok",
         "stat",
@@ -172,8 +167,8 @@ def test_words_come_as_a_list_a_text_or_a_star(tmp_path: Path) -> None:
     assert {word.encode() for word in everything} == FOUR_LETTER_WORDS
 
 
-def test_http_names_are_a_text_or_a_list(tmp_path: Path) -> None:
-    """In lower case, each once; none unless said."""
+def test_http_names_may_be_a_string_or_a_list(tmp_path: Path) -> None:
+    """The names are lowercased and deduplicated. The default is empty."""
     assert loaded().node.http_names == ()
     assert loaded({**BASE, "node.http_names": "A.example, b,a.example"}).node.http_names == (
         "a.example",
@@ -183,15 +178,14 @@ def test_http_names_are_a_text_or_a_list(tmp_path: Path) -> None:
     assert loaded(BASE, {}, file).node.http_names == ("x",)
 
 
-def test_trusted_networks_are_networks() -> None:
-    """Addresses too; none unless said."""
+def test_http_trusted_accepts_networks_and_addresses_and_is_empty_by_default() -> None:
     assert loaded().node.http_trusted == ()
     trusted = loaded({**BASE, "node.http_trusted": "172.16.0.0/12, ::1"}).node.http_trusted
     assert trusted == ("172.16.0.0/12", "::1")
 
 
-def test_words_that_reset_or_list_are_off_by_default() -> None:
-    """What anybody may ask neither changes a counter nor names a session or a path."""
+def test_four_letter_words_that_reset_or_list_are_off_by_default() -> None:
+    """An unauthenticated client must not reset counters or see sessions and paths."""
     default = set(loaded().zookeeper.words)
 
     assert {"ruok", "srvr", "mntr", "isro", "envi"} < default
@@ -199,7 +193,7 @@ def test_words_that_reset_or_list_are_off_by_default() -> None:
 
 
 def test_a_secret_comes_from_the_environment_or_a_file(tmp_path: Path) -> None:
-    """Both are readable for the node's user alone, if that user cares."""
+    """Unlike a command line, both can be made readable only by the server's user."""
     file = in_file(tmp_path, f'[zookeeper]\nsuper_digest = "{DIGEST}"\n')
 
     assert loaded(BASE, {}, file).zookeeper.super_digest == DIGEST
@@ -209,8 +203,8 @@ def test_a_secret_comes_from_the_environment_or_a_file(tmp_path: Path) -> None:
     assert loaded(BASE, variables).zookeeper.super_digest == DIGEST
 
 
-def test_a_secret_is_refused_as_a_flag_and_never_repeated() -> None:
-    """A command line is public; so are messages, listings and what a debugger prints."""
+def test_a_secret_is_rejected_as_a_flag_and_never_printed() -> None:
+    """Other users can read a command line, and may see error messages, listings and reprs."""
     message = complaint(zookeeper__super_digest=DIGEST)
     assert "zookeeper.super_digest_file" in message
     assert "COORD_ZOOKEEPER_SUPER_DIGEST" in message
@@ -222,8 +216,7 @@ def test_a_secret_is_refused_as_a_flag_and_never_repeated() -> None:
         assert DIGEST.partition(":")[2] not in public
 
 
-def test_a_secret_is_given_once() -> None:
-    """Which of two would count is not for the reader to guess."""
+def test_setting_both_super_digest_and_super_digest_file_is_rejected() -> None:
     variables = {
         "COORD_ZOOKEEPER_SUPER_DIGEST": DIGEST,
         "COORD_ZOOKEEPER_SUPER_DIGEST_FILE": "digest",
@@ -244,14 +237,13 @@ def test_a_secret_is_given_once() -> None:
         "x:" + DIGEST,
     ],
 )
-def test_what_is_no_digest_is_refused(digest: str) -> None:
-    """A password in the place of its digest would shut the super user out without a word."""
+def test_a_malformed_super_digest_is_rejected(digest: str) -> None:
+    """A password given instead of its digest would silently lock out the super user."""
     with pytest.raises(ConfigError, match="28 characters"):
         loaded(BASE, {"COORD_ZOOKEEPER_SUPER_DIGEST": digest})
 
 
-def test_everything_wrong_is_said_at_once() -> None:
-    """Nobody should have to start three times to find three mistakes."""
+def test_all_configuration_errors_are_reported_together() -> None:
     with pytest.raises(ConfigError) as caught:
         loaded({"raft.heartbeat_ms": "often", "log.level": "loud"})
 
@@ -259,8 +251,7 @@ def test_everything_wrong_is_said_at_once() -> None:
         assert part in str(caught.value)
 
 
-def test_a_missing_value_names_the_ways_to_give_it() -> None:
-    """Flag, variable and file."""
+def test_the_error_for_a_missing_value_names_its_flag_and_variable() -> None:
     with pytest.raises(ConfigError, match=r"node\.id is not set \(--id, COORD_NODE_ID"):
         loaded({})
 
@@ -302,7 +293,6 @@ def test_a_missing_value_names_the_ways_to_give_it() -> None:
 def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
     key: str, value: Any, rule: str
 ) -> None:
-    """The message is enough to repair it."""
     message = complaint(**{key.replace(".", "__"): value})
 
     assert key in message
@@ -340,8 +330,9 @@ def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
         ({"peers__dial": "1=127.0.0.1:1"}, ("peers.dial", "this server")),
     ],
 )
-def test_a_broken_relation_names_both_keys(changes: dict[str, Any], keys: tuple[str, str]) -> None:
-    """Two values, each in its range, that do not go together."""
+def test_the_error_for_two_conflicting_settings_names_both(
+    changes: dict[str, Any], keys: tuple[str, str]
+) -> None:
     message = complaint(**changes)
 
     assert all(key in message for key in keys)
@@ -351,8 +342,9 @@ def test_a_broken_relation_names_both_keys(changes: dict[str, Any], keys: tuple[
     "changes",
     [{"node__peer": "0.0.0.0:2281"}, {"cluster__initial": "1=10.0.0.1:2281"}],
 )
-def test_unauthenticated_peers_off_loopback_need_a_flag(changes: dict[str, Any]) -> None:
-    """The message says why, and which flag."""
+def test_a_non_loopback_peer_address_without_tls_requires_insecure_peers(
+    changes: dict[str, Any],
+) -> None:
     assert "--insecure-peers" in complaint(**changes)
     keys = {key.replace("__", "."): value for key, value in changes.items()}
 
@@ -360,7 +352,9 @@ def test_unauthenticated_peers_off_loopback_need_a_flag(changes: dict[str, Any])
 
 
 @pytest.mark.parametrize("anywhere", ["0.0.0.0", "[::]"])
-def test_a_node_advertises_an_address_of_its_own(anywhere: str) -> None:
+def test_a_joining_server_on_a_wildcard_address_must_set_advertised_addresses(
+    anywhere: str,
+) -> None:
     """A joining server is not an initial member, so its listening address would be published."""
     added = {
         "node.id": 4,
@@ -389,26 +383,24 @@ def test_a_node_advertises_an_address_of_its_own(anywhere: str) -> None:
         ("db1:1", False),
     ],
 )
-def test_only_what_certainly_stays_on_this_machine_is_loopback(
+def test_is_loopback_accepts_only_loopback_addresses_and_localhost(
     address: str, expected: bool
 ) -> None:
-    """A name could resolve to anything."""
+    """Any other host name could resolve to a remote address."""
     assert is_loopback(address) is expected
 
 
 def test_a_file_that_is_not_toml_is_refused_with_the_location(tmp_path: Path) -> None:
-    """The parser's line and column are kept."""
     with pytest.raises(ConfigError, match=r"not valid TOML.*line 1"):
         loaded(BASE, {}, in_file(tmp_path, "[node\n"))
 
 
-def test_a_file_that_is_not_there_is_refused_by_name(tmp_path: Path) -> None:
-    """It was asked for, so its absence is an error."""
+def test_a_missing_configuration_file_is_an_error_that_names_the_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"cannot read .*absent"):
         loaded(BASE, {}, tmp_path / "absent")
 
 
-def test_a_member_is_shown_as_it_is_written():
+def test_str_of_a_member_keeps_an_empty_client_address():
     """Without the empty field, the HTTP address would read as the client address."""
     config = loaded({"node.id": 1, "node.dir": "d", "cluster.initial": "1=[::1]:1//[::1]:3"})
     assert str(config.cluster.initial[0]) == "1=[::1]:1//[::1]:3"
@@ -416,7 +408,7 @@ def test_a_member_is_shown_as_it_is_written():
 
 @pytest.mark.parametrize("key", ["tls.client_auth", "tls.http_auth"])
 def test_requiring_client_certificates_needs_tls_or_an_explicit_off(key) -> None:
-    """The server used to accept anybody in plaintext."""
+    """Otherwise the server would accept any client in plaintext."""
     assert "needs the server's certificate" in complaint(**{key: "required"})
     assert key in loaded({**BASE, key: "optional"}).warnings[0]
     for more in ({"tls.dir": "a"}, {"tls.mode": "off"}, {"tls.clients": "off", "tls.http": "off"}):
@@ -424,7 +416,7 @@ def test_requiring_client_certificates_needs_tls_or_an_explicit_off(key) -> None
 
 
 @pytest.mark.parametrize("key", ["tls.dir", "audit.file", "auth.keytab"])
-def test_an_empty_variable_that_cancels_the_file_is_named(key, tmp_path) -> None:
+def test_an_empty_variable_that_overrides_the_file_causes_a_warning(key, tmp_path) -> None:
     variable = OPTIONS[key].variable
     config = loaded(BASE, {variable: ""}, in_file(tmp_path, f"{key} = '/a'"))
 
@@ -433,8 +425,10 @@ def test_an_empty_variable_that_cancels_the_file_is_named(key, tmp_path) -> None
     assert not loaded(BASE, {variable: ""}).warnings
 
 
-def test_a_misspelled_variable_is_named_unless_it_is_passed_on() -> None:
-    """The image sets COORD_NODE_DIR, so the data silently went elsewhere."""
+def test_a_misspelled_variable_is_reported_unless_a_setting_uses_its_value() -> None:
+    """The image sets COORD_NODE_DIR, so with COORD_DATA_DIR the data would silently go
+    elsewhere.
+    """
     flags = {key: value for key, value in BASE.items() if key != "node.dir"}
     mistake = {"COORD_DATA_DIR": "/data"}
 
@@ -447,14 +441,20 @@ def test_a_misspelled_variable_is_named_unless_it_is_passed_on() -> None:
 
 @pytest.mark.parametrize("service", ["COORD", "COORD_CLIENT", "COORD_CLUSTER", "COORD_PEERS"])
 def test_the_variables_of_a_kubernetes_service_are_ignored(service) -> None:
-    """A Service named coord-cluster kept every server of its namespace from starting."""
+    """Otherwise a Service named coord-cluster would keep every server in its namespace from
+    starting.
+    """
     names = ("SERVICE_HOST", "SERVICE_PORT_CLIENT", "PORT", "PORT_2181_TCP", "PORT_2181_TCP_ADDR")
 
     assert not loaded(BASE, {f"{service}_{it}": "tcp://192.0.2.1:2181" for it in names}).warnings
 
 
-def test_only_a_file_of_defaults_may_require_certificates_without_tls(tmp_path) -> None:
-    """An empty COORD_TLS_MODE, which Compose makes of an unset variable, gave plaintext."""
+def test_required_client_auth_without_tls_is_an_error_unless_a_file_lists_the_defaults(
+    tmp_path,
+) -> None:
+    """Compose turns an unset variable into an empty COORD_TLS_MODE, which must not give
+    plaintext.
+    """
     demand = "tls.client_auth = 'required'"
     modes = "".join(f"tls.{name} = ''\n" for name in ("mode", "peers", "clients", "http"))
     assert loaded(BASE, {}, in_file(tmp_path, modes + demand)).warnings
@@ -468,6 +468,6 @@ def test_only_a_file_of_defaults_may_require_certificates_without_tls(tmp_path) 
             loaded(BASE, environment, in_file(tmp_path, text))
 
 
-def test_the_tls_switch_of_clients_does_not_silently_give_plaintext() -> None:
+def test_the_client_variable_coord_tls_causes_a_warning_if_the_server_has_no_tls() -> None:
     assert "TLS is off" in loaded(BASE, {"COORD_TLS": "true"}).warnings[0]
     assert not loaded({**BASE, "tls.dir": "a"}, {"COORD_TLS": "true"}).warnings

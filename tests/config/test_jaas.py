@@ -22,7 +22,7 @@ from coord.model.errors import ConfigError
         ('other="${unset}" user_a="${/}${{${b}}}${c"', {"a": "/${{${b}}}${c"}),
     ],
 )
-def test_users(options, users):
+def test_server_users_parses_the_users_and_passwords_of_a_section(options, users):
     text = f'Server {{ any.Module required {options}; }}; Client {{ M required user_z="z"; }};'
     assert server_users(text) == users
     assert server_users(text, "Client") == {"z": "z"}

@@ -27,8 +27,10 @@ UNLIMITED_V1 = "9223372036854771712"
         ("nonsense", {"memory.max": ""}, None),
     ],
 )
-def test_the_lowest_limit_above_the_process_counts(cgroups, files, expected, tmp_path):
-    """In both versions of cgroups, on a host and in a container."""
+def test_memory_limit_is_the_lowest_of_the_cgroup_and_its_ancestors(
+    cgroups, files, expected, tmp_path
+):
+    """The cases cover cgroups v1 and v2, on a host and in a container."""
     contents = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
     for name, text in {"proc/self/cgroup": cgroups, **contents}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -38,19 +40,17 @@ def test_the_lowest_limit_above_the_process_counts(cgroups, files, expected, tmp
 
 
 def test_a_system_without_cgroups_has_no_limit(tmp_path):
-    """As on macOS."""
+    """This is the case on macOS."""
     assert memory_limit(tmp_path) is None
 
 
 @pytest.mark.parametrize("limit", [None, 64 * 1024 * MIB])
-def test_ample_memory_changes_nothing(limit):
-    """No default grows either."""
+def test_a_large_or_absent_memory_limit_leaves_the_defaults_unchanged(limit):
     assert describe(load({}, BASE, None, limit)) == describe(load({}, BASE, None))
 
 
 @pytest.mark.parametrize("limit", [768 * MIB, 1024 * MIB])
-def test_the_defaults_fit_the_shipped_limits(limit):
-    """And say where they come from."""
+def test_default_buffer_limits_use_at_most_half_of_the_shipped_memory_limits(limit):
     config = load({}, BASE, None, limit)
     limits = config.limits
 
@@ -59,8 +59,7 @@ def test_the_defaults_fit_the_shipped_limits(limit):
 
 
 @pytest.mark.parametrize("multi", ["4MiB", "64MiB", "200MiB"])
-def test_the_largest_request_and_reply_still_fit(multi):
-    """However little memory there is."""
+def test_the_largest_request_and_reply_fit_under_a_tiny_memory_limit(multi):
     environment = {**BASE, "COORD_LIMITS_MULTI_BYTES_MAX": multi}
     small, usual = load({}, environment, None, MIB), load({}, environment, None)
 
@@ -71,8 +70,8 @@ def test_the_largest_request_and_reply_still_fit(multi):
     assert small.limits.output_bytes_max > max(REQUEST_BYTES_MAX, small.limits.multi_bytes_max)
 
 
-def test_an_explicit_setting_wins(tmp_path):
-    """From every source, even if it equals the usual default."""
+def test_an_explicit_setting_is_not_reduced_by_the_memory_limit(tmp_path):
+    """This holds for flags, variables and files, even if the value equals the usual default."""
     file = tmp_path / "coord.toml"
     file.write_text('limits.watch_bytes_max = "4GiB"')
     flags = {"limits.input_bytes_max": ("512MiB", "--set")}
