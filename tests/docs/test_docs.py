@@ -26,7 +26,7 @@ _HEADING: Final = re.compile(r"^#{1,6} +(.+?) *#*$", re.MULTILINE)
 
 
 def links(page: Path) -> Iterator[str]:
-    """Where its links and pictures lead, but for those that leave the repository."""
+    """The targets of the page's links and images, except for those outside the repository."""
     text = _CODE.sub("", _FENCE.sub("", page.read_text(encoding="utf-8")))
     for target in _LINK.findall(text):
         if not re.match(r"[a-z]+:", target):
@@ -46,8 +46,7 @@ def _slug(heading: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
-    """Also to the heading they name."""
+def test_links_point_to_existing_files_and_headings(page: Path) -> None:
     dead = [target for target in links(page) if not _exists(page, target)]
     assert not dead
 
@@ -58,8 +57,7 @@ def _exists(page: Path, target: str) -> bool:
     return found.exists() and (not anchor or anchor in anchors(found))
 
 
-def test_a_dead_link_is_seen(tmp_path: Path) -> None:
-    """The test above can fail."""
+def test_the_link_check_detects_a_dead_link(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# One way\n[here](#one-way) [gone](#other) [file](none.md)\n")
     assert [it for it in links(page) if not _exists(page, it)] == ["#other", "none.md"]
@@ -195,8 +193,7 @@ def test_pages_and_sections_named_in_the_source_exist():
         ("a.service", "# See docs/guide/page.md#start-here."),
     ],
 )
-def test_a_dead_citation_is_seen(tmp_path, name, source):
-    """The test above can fail, however the text is put together."""
+def test_the_citation_check_detects_a_missing_page_or_section(tmp_path, name, source):
     guide = tmp_path / "docs/guide"
     guide.mkdir(parents=True)
     (guide / "page.md").write_text("# Page\n")
@@ -228,8 +225,8 @@ def test_every_page_is_in_the_site():
     assert not unlisted(ROOT / "docs")
 
 
-def test_an_unlisted_page_in_a_subfolder_is_seen(tmp_path):
-    """The test above can fail, even if a listed page has the same name."""
+def test_the_toctree_check_detects_an_unlisted_page_in_a_subfolder(tmp_path):
+    """A listed page with the same file name must not hide the unlisted one."""
     (tmp_path / "index.md").write_text("```{toctree}\n:glob:\n\nlisted/*\n```\n")
     for folder in ("listed", "other"):
         (tmp_path / folder).mkdir()
@@ -238,7 +235,8 @@ def test_an_unlisted_page_in_a_subfolder_is_seen(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["index.md", "reference/cli.md"])
-def test_a_git_host_shows_links_to_the_pages_of_a_toctree(name):
+def test_every_toctree_entry_also_has_a_markdown_link(name):
+    """A git host does not render a toctree as links."""
     page = ROOT / "docs" / name
     trees = "".join(_TOCTREE.findall(page.read_text(encoding="utf-8")))
     listed = {f"{entry}.md" for entry in re.findall(r"^[^:\s]\S*$", trees, re.MULTILINE)}
@@ -251,7 +249,7 @@ def test_a_git_host_shows_links_to_the_pages_of_a_toctree(name):
     ("index", "pattern"),
     [("docs/internals/decisions/index.md", "0*.md"), ("examples/README.md", "[a-z]*")],
 )
-def test_an_index_lists_its_directory(index, pattern):
+def test_an_index_page_links_to_every_entry_of_its_directory(index, pattern):
     page = ROOT / index
     present = {path.name for path in page.parent.glob(pattern)}
 

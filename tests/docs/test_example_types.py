@@ -53,7 +53,7 @@ def annotated(source):
 
 
 def test_examples_pass_strict_type_checking(tmp_path):
-    """``lock.holder().data`` ignored None. A planted error shows that the annotations count."""
+    """A deliberate error in planted.py proves that mypy uses the added annotations."""
     folder = tmp_path / "examples"
     folder.mkdir()
     for page in PAGES:

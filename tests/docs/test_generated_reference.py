@@ -51,7 +51,7 @@ def test_regenerating_restores_the_commands_and_keeps_what_is_written_by_hand():
     assert regenerate(stale) == current
 
 
-def test_alternative_responses_of_a_route_are_shown_apart():
+def test_alternative_responses_of_a_route_are_shown_on_separate_lines():
     assert re.search(r"(?m)^or +\{path: .* applied: ", displayed("routes.md"))
 
 
@@ -73,9 +73,9 @@ def test_the_syntax_of_transactions_is_shown():
         ("- reads `a*b` [c](d)", r"\- reads `a*b` [c\](d)"),
     ],
 )
-def test_help_is_not_taken_for_markup(text, expected):
+def test_markdown_characters_in_help_text_are_escaped(text, expected):
     assert markdown.inline(text) == expected
 
 
-def test_a_pipe_does_not_end_a_cell():
+def test_a_pipe_in_a_table_cell_is_escaped():
     assert markdown.table(["a"], [["`[b|c]`"]]) == "| a |\n|---|\n| `[b\\|c]` |"

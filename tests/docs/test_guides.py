@@ -30,7 +30,7 @@ from tests.support.polling import until
 pytestmark = pytest.mark.integration
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "docs/index.md", *sorted(ROOT.glob("docs/guide/*.md"))]
-# uWSGI embeds a Python of its own, which does not know the environment's packages.
+# uWSGI embeds its own Python, which does not find the environment's packages.
 IMPORT_PATH = [str(ROOT), str(ROOT / "client"), sysconfig.get_path("purelib")]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"# ([\w/.]+\.(?:py|ini))\n")
@@ -206,8 +206,7 @@ def reader(coord_cluster, tmp_path):
 
 
 @pytest.mark.parametrize(("source", "shown"), list(examples()))
-async def test_example(reader, source, shown):
-    """It works without any earlier example, and prints the shown lines in order."""
+async def test_each_example_runs_alone_and_prints_the_shown_lines_in_order(reader, source, shown):
     reader.save("example.py", source)
     process = reader.start("pytest example.py" if "def test_" in source else "python example.py")
     if ENDLESS.search(source):
@@ -222,8 +221,7 @@ async def test_example(reader, source, shown):
 
 
 @pytest.mark.parametrize("blocks", list(walkthroughs()))
-async def test_walkthrough(reader, blocks):
-    """Each step has the shown result."""
+async def test_each_step_of_a_walkthrough_has_the_shown_result(reader, blocks):
     for language, text, _ in blocks:
         if name := FILE_NAME.match(text):
             await reader.stop()

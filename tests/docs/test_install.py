@@ -13,7 +13,7 @@ PAGES = Path(__file__).parents[2] / "docs/operations"
 
 @pytest.mark.parametrize("page", ["deploy.md", "maintenance.md", "kerberos.md"])
 def test_pip_creates_readable_files_if_root_has_a_strict_umask(page, tmp_path):
-    """After an upgrade with the umask 027, the server did not start again."""
+    """Otherwise the server would not start after an upgrade with the umask 027."""
     text = (PAGES / page).read_text(encoding="utf-8")
     (before_pip,) = re.findall(r"\n\n((?: {4,}\w.*\n)*) +/opt/coord/bin/pip install", text)
 

@@ -48,7 +48,7 @@ def figures(cell):
     return [int(digits.replace(",", "")) * UNITS[unit] - bool(less) for digits, unit, less in found]
 
 
-def test_a_limit_that_has_a_setting_is_its_default():
+def test_documented_limits_equal_the_defaults_of_their_settings():
     shown = {
         key: figures(limit)[position]
         for _, limit, settings in ROWS
@@ -59,5 +59,5 @@ def test_a_limit_that_has_a_setting_is_its_default():
     assert shown == {key: OPTIONS[key].parse(OPTIONS[key].default) for key in shown}
 
 
-def test_the_limits_of_the_http_api():
+def test_documented_http_limits_equal_the_constants_in_the_code():
     assert {item: figures(limit) for item, limit, _ in ROWS if item in HTTP} == HTTP

@@ -54,7 +54,7 @@ def test_every_public_name_has_one_entry():
 
 
 def test_every_parameter_is_explained():
-    """The blocking client may leave that to the asyncio version to which it links."""
+    """A method of the blocking client may rely on the docstring of its linked asyncio version."""
     shown, wrong = dict(signatures()), []
     assert "coord_client.sync.SyncClient.create" in shown
     for name, definition in shown.items():
@@ -79,7 +79,7 @@ def test_signatures_agree_with_the_running_code():
 
 
 def test_every_field_and_enum_member_is_explained():
-    """Without a docstring, the reference omits it."""
+    """The reference omits a field or member that has no docstring."""
     explained = {
         f"{name}.{field}": field in entry.members
         for name, entry in python.entries().items()
@@ -117,7 +117,7 @@ def test_type_aliases_are_expanded(name, shown):
 
 
 def test_deprecated_positional_arguments_are_shown_as_keywords():
-    """The two clients take them in opposite orders."""
+    """The asyncio client and the blocking client take these arguments in opposite orders."""
     shown = dict(signatures())
     for name in ("coord_client.Hold.wait_lost", "coord_client.sync.SyncHold.wait_lost"):
         assert python_source.parameters(shown[name])[0] == "*"

@@ -62,7 +62,7 @@ def _requires(name):
 
 @pytest.fixture
 def start(tmp_path):
-    """Starts a command in a shell whose Python can import no other packages than those."""
+    """Starts a command in a shell whose Python can import only the packages of ``make run``."""
     installed = installed_by_make_run(tmp_path)
     absent = [
         module
@@ -103,7 +103,9 @@ def start(tmp_path):
 
 @pytest.mark.smoke
 def test_the_commands_work_after_make_run(start, tmp_path):
-    """``coord render`` lacked its extra, and ``coord revert`` named times before the start."""
+    """A command may need an extra that ``make run`` omits, or revert to a time before the cluster
+    was started.
+    """
     port, web_port = dev_port(3), free_port()
     hosts = ",".join(f"127.0.0.1:{port + number}" for number in range(3))
     running = [start(f"coord dev --port {port}")]

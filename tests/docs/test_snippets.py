@@ -1,5 +1,5 @@
-"""What the documentation tells people to type exists: commands and their options, targets of the
-Makefile, modules, addresses of the API, what Python programs import.
+"""The commands, options, make targets, modules, API paths and imports in the
+documentation exist.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _ENDS: Final = frozenset({"|", "&", "&&", "||", ";", ">", "<", ">>", ")"})
 
 
 def lines(page: Path) -> Iterator[str]:
-    """What stands in blocks that are no Python, whole commands where they are continued."""
+    """The lines of all code blocks other than Python, with continuation lines joined."""
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
     shown = [block for language, block in FENCE.findall(text) if language != "python"]
     for block in (*shown, "\n".join(_INDENTED.findall(FENCE.sub("", text)))):
@@ -50,7 +50,7 @@ def commands(page: Path) -> Iterator[list[str]]:
 
 
 def words(line: str) -> list[str]:
-    """Up to what ends a command in a shell; what another command would print is made up."""
+    """The words up to the first shell operator. A command substitution gets a made-up value."""
     known = re.sub(r"\$\([^)]*\)", _PRINTED, line).replace(" 2>", " >")
     found = shlex.shlex(known, posix=True, punctuation_chars=True)
     found.whitespace_split = True
@@ -61,22 +61,20 @@ def words(line: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
-def test_commands_are_understood(page: Path) -> None:
-    """Every option, and as many arguments as they take."""
+def test_the_cli_accepts_every_documented_command_line(page: Path) -> None:
     for arguments in commands(page):
         try:
             understand(arguments)
         except click.UsageError as error:
             parameter = getattr(error, "param", None)
             if parameter is not None and isinstance(parameter.type, click.Path):
-                continue  # A file of the reader's.
+                continue  # The file would exist on the reader's machine.
             pytest.fail(f"coord {shlex.join(arguments)}: {error.format_message()}")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
-def test_targets_and_modules_exist(page: Path) -> None:
-    """Of ``make`` and of ``python -m``."""
+def test_documented_make_targets_and_python_modules_exist(page: Path) -> None:
     known = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.M))
     shown = "\n".join((*lines(page), *_SPAN.findall(page.read_text(encoding="utf-8"))))
     targets = set(re.findall(r"^make ([a-z][a-z-]*)", shown, re.MULTILINE))
@@ -87,8 +85,7 @@ def test_targets_and_modules_exist(page: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
-def test_addresses_of_the_api_exist(page: Path) -> None:
-    """In commands, and wherever else one is named."""
+def test_documented_http_api_paths_exist(page: Path) -> None:
     paths = [re.sub(r"{path}", r".*", re.escape(it.path).replace(r"\{", "{").replace(r"\}", "}"))
              for it in ENDPOINTS]  # fmt: skip
     known = [re.compile(path.replace("{session}", "[^/]+") + "$") for path in paths]
@@ -101,8 +98,8 @@ def test_addresses_of_the_api_exist(page: Path) -> None:
 @pytest.mark.parametrize(
     "name", [name for name in NAMES if not name.startswith(("README", "docs/guide/"))]
 )
-def test_programs_import_what_there_is(name: str) -> None:
-    """And are Python. test_guides.py runs the programs of the other pages."""
+def test_python_examples_parse_and_import_only_existing_names(name: str) -> None:
+    """test_guides.py runs the examples of the README and the guides."""
     for block in blocks(ROOT / name, "python"):
         for node in ast.walk(ast.parse(block)):
             if isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -113,8 +110,7 @@ def test_programs_import_what_there_is(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
-def test_configurations_are_valid(page: Path, tmp_path: Path) -> None:
-    """As they are shown, without anything added."""
+def test_toml_examples_load_as_shown(page: Path, tmp_path: Path) -> None:
     for number, block in enumerate(blocks(page, "toml")):
         file = tmp_path / f"{number}.toml"
         file.write_text(block, encoding="utf-8")
@@ -129,8 +125,7 @@ def _has(module: ModuleType, name: str) -> bool:
     return hasattr(module, name) or importlib.util.find_spec(within) is not None
 
 
-def test_what_does_not_exist_is_seen() -> None:
-    """The tests above can fail, and have something to look at."""
+def test_the_snippet_checks_reject_invalid_commands_and_find_snippets_to_check() -> None:
     for wrong in ("dance", "set --twice /a b", "dev --nodes", "member add"):
         with pytest.raises(click.UsageError):
             understand(wrong.split())
