@@ -1,4 +1,4 @@
-"""``coord status``: from answers to what is wrong and what to do."""
+"""The diagnosis of ``coord status``: headline, reasons and advice from the servers' replies."""
 
 from __future__ import annotations
 
@@ -47,8 +47,7 @@ def _text(found: Diagnosis) -> str:
     return "\n".join([found.headline, *found.reasons, *found.advice])
 
 
-def test_healthy_cluster() -> None:
-    """Everyone is up and knows the leader."""
+def test_a_cluster_is_healthy_if_all_servers_are_up_and_agree_on_the_leader() -> None:
     found = diagnose([_up(k, leader=2) for k in (1, 2, 3)])
 
     assert found == Diagnosis(
@@ -70,7 +69,7 @@ OPEN = {"wall_ms": 5_000, "tls": VALID, "sessions": 9, "sessions_max": 10}
     ],
 )
 def test_a_cluster_that_keeps_new_clients_out_serves_but_is_not_healthy(change, reason):
-    """It was called healthy, because the local socket and the open peer links still worked."""
+    """The fault is easy to miss, because the local socket and open peer links still work."""
     assert diagnose([_up(k, leader=2, **OPEN) for k in (1, 2, 3)]).healthy
     found = diagnose([_up(k, leader=2, **OPEN | change) for k in (1, 2, 3)])
 
@@ -81,8 +80,7 @@ def test_a_cluster_that_keeps_new_clients_out_serves_but_is_not_healthy(change, 
     assert found.ready == {1, 2, 3}
 
 
-def test_one_node_down() -> None:
-    """The cluster serves; what is missing and how near the end is are said."""
+def test_with_one_server_down_the_cluster_serves_and_warns_about_the_quorum() -> None:
     found = diagnose([_up(1, leader=2), _up(2, leader=2), _down(3)])
 
     assert found.serving
@@ -93,15 +91,15 @@ def test_one_node_down() -> None:
     assert "maintenance.md" in _text(found)
 
 
-def test_no_failure_is_promised_without_a_ready_majority():
-    """The status said that it would take one more failure to stop the writes."""
+def test_the_lack_of_a_ready_majority_is_reported():
+    """The status must not claim that it takes one more failure to stop the writes."""
     found = diagnose([_up(1, leader=1, lag=CAUGHT_UP), _up(2, leader=1, lag=STOPPED), _down(3)])
 
     assert found.reasons[-1].startswith("no majority of the voters is ready")
 
 
-def test_a_server_that_is_refused_for_its_version() -> None:
-    """It was reported as catching up, with the advice to wait."""
+def test_a_server_whose_version_is_too_old_gets_the_advice_to_upgrade() -> None:
+    """The server must not be reported as catching up, because waiting does not help."""
     error = "server 3 supports feature level 2, but the cluster is at level 3: upgrade that server"
     members = [*MEMBERS[:2], {**MEMBERS[2], "reachable": False, "error": error}]
     views = [_up(k, leader=1, members=members, version="0.4.0") for k in (1, 2)]
@@ -117,8 +115,8 @@ def test_a_server_that_is_refused_for_its_version() -> None:
     assert upgrade_report.warnings([*views[:2], _down(3)]) == []
 
 
-def test_a_replaced_node_that_joins_spoils_the_health() -> None:
-    """It does not vote yet: whoever replaced the next one now would lose the cluster."""
+def test_the_cluster_is_unhealthy_while_a_replaced_server_is_joining() -> None:
+    """The server does not vote yet, so replacing another one now would lose the quorum."""
     members = [*MEMBERS[:2], {**MEMBERS[2], "role": "joining"}]
     found = diagnose([_up(k, leader=1, members=members, lag=CAUGHT_UP) for k in (1, 2, 3)])
 
@@ -144,8 +142,7 @@ def test_a_replaced_node_that_joins_spoils_the_health() -> None:
         ),
     ],
 )
-def test_a_node_that_is_behind_spoils_the_health(fields, reason):
-    """Though it is up, and however little it is behind."""
+def test_a_server_that_is_behind_makes_the_cluster_unhealthy(fields, reason):
     position = {"leader": 1, "applied": 20_000, "commit": 20_000}
     others = [_up(k, **position, lag=CAUGHT_UP, earlier_commit=19_990) for k in (1, 2)]
     views = [*others, _up(3, **{"leader": 1, "applied": 20_000, **fields})]
@@ -161,8 +158,8 @@ def test_a_node_that_is_behind_spoils_the_health(fields, reason):
     assert [seat.ready for seat in seats_of(views)] == [True, True, False]
 
 
-def test_a_server_that_advances_is_not_said_to_catch_up():
-    """The status said so while the writes outran its link, and the operator waited in vain."""
+def test_a_lagging_server_that_advances_is_not_reported_as_catching_up():
+    """If writes arrive faster than its link can carry them, the operator would wait in vain."""
     position = {"leader": 1, "applied": 20_000, "commit": 20_000}
     others = [_up(k, **position, lag=CAUGHT_UP, earlier_commit=19_990) for k in (1, 2)]
     found = diagnose([*others, _up(3, leader=1, applied=10, lag={**ADVANCING, "entries": 19_000})])
@@ -171,8 +168,8 @@ def test_a_server_that_advances_is_not_said_to_catch_up():
     assert "reduce the writes" in found.advice[0]
 
 
-def test_a_restarted_server_of_an_earlier_release_must_have_what_it_missed():
-    """It counted at once, because it held what had been committed before its short stop."""
+def test_a_restarted_server_of_an_earlier_release_is_ready_only_after_catching_up():
+    """After a short stop it already holds `earlier_commit`, so that check alone is not enough."""
     new = [
         _up(k, leader=1, applied=99, commit=99, lag=CAUGHT_UP, earlier_commit=70) for k in (1, 2)
     ]
@@ -182,7 +179,7 @@ def test_a_restarted_server_of_an_earlier_release_must_have_what_it_missed():
 
 
 def test_a_busy_server_of_an_earlier_release_is_judged_by_an_earlier_commit():
-    """It reports no lag, and under load it is always a few entries behind."""
+    """Such a server reports no lag, and under load it is always a few entries behind."""
     old = [_up(k, leader=1, applied=100 - k, commit=100) for k in (1, 2, 3)]
     new = _up(1, leader=1, applied=100, commit=100, lag=CAUGHT_UP, earlier_commit=90)
 
@@ -194,8 +191,8 @@ def test_a_busy_server_of_an_earlier_release_is_judged_by_an_earlier_commit():
 
 
 @pytest.mark.parametrize(("lag", "is_ready"), [(10, True), (11, False)])
-def test_the_leader_vouches_for_a_server_that_cannot_be_asked(lag, is_ready):
-    """Only for a caller that accepts its word, and only if the server has the earlier commit."""
+def test_believe_links_takes_the_lag_of_an_unreachable_server_from_the_leader(lag, is_ready):
+    """The server is ready only if its log reaches the leader's `earlier_commit`."""
     members = [*MEMBERS[:2], {**MEMBERS[2], "lag": lag}]
     fields = {"leader": 1, "lag": CAUGHT_UP, "log_last": 100, "earlier_commit": 90}
     views = [_up(1, **fields, members=members), _up(2, **fields)]
@@ -204,8 +201,8 @@ def test_the_leader_vouches_for_a_server_that_cannot_be_asked(lag, is_ready):
     assert not seats_of(views)[2].ready
 
 
-def test_followers_that_are_not_connected_count_as_one():
-    """Each has caught up, but they could not elect a successor to the leader."""
+def test_only_one_of_two_followers_that_cannot_reach_each_other_is_ready():
+    """Both have caught up, but they could not elect a new leader."""
     views = [_up(1, leader=1), _up(2, leader=1, cut_off=(3,)), _up(3, leader=1, cut_off=(2,))]
     found = diagnose(views)
 
@@ -213,16 +210,16 @@ def test_followers_that_are_not_connected_count_as_one():
     assert found.ready in ({1, 2}, {1, 3})
 
 
-def test_a_change_of_the_members_spoils_the_health() -> None:
-    """Until it is committed it needs a majority of the old voters too."""
+def test_the_cluster_is_unhealthy_during_a_membership_change() -> None:
+    """Until the change is committed, it also needs a majority of the old voters."""
     found = diagnose([_up(k, leader=1, is_joint=k == 1) for k in (1, 2, 3)])
 
     assert not found.healthy
     assert found.headline == "a membership change is in progress: do not stop any server"
 
 
-def test_a_removed_node_does_not_spoil_the_health() -> None:
-    """It still knows the change that removed it as under way, for as long as it runs."""
+def test_a_removed_server_does_not_make_the_cluster_unhealthy() -> None:
+    """As long as it runs, a removed server reports its own removal as still in progress."""
     views = [_up(k, leader=1, applied=11, members=MEMBERS[:2]) for k in (1, 2)]
     found = diagnose([*views, _up(3, leader=1, is_joint=True, digest_alarm=True)])
 
@@ -231,7 +228,7 @@ def test_a_removed_node_does_not_spoil_the_health() -> None:
     assert found.advice == ("server 3 is no longer a member: stop it",)
 
 
-def test_a_released_server_reports_a_blocked_port():
+def test_a_blocked_peer_port_is_detected_from_the_status_of_an_earlier_release():
     """Up to 0.3.0 the status has only the member's error, and calls the member reachable."""
     members = [*MEMBERS[:2], {**MEMBERS[2], "error": "[Errno 111] Connection refused"}]
     found = diagnose([_up(1, leader=1, members=members), _up(2, leader=1), _up(3)])
@@ -242,8 +239,8 @@ def test_a_released_server_reports_a_blocked_port():
 
 @pytest.mark.parametrize("leader", [0, 1])
 @pytest.mark.parametrize("uptime_ms", [50, 60_000])
-def test_a_restarted_server_is_not_cut_off_before_its_peers_dial_again(leader, uptime_ms):
-    """Their last error dates from when it was down."""
+def test_a_server_that_just_restarted_is_not_reported_as_cut_off(leader, uptime_ms):
+    """Until its peers reconnect, their last error dates from when the server was down."""
     fault = {"source": 2, "target": 3, "address": "h3:2281", "error": "Connection refused"}
     found = diagnose([
         _up(1, leader=leader),
@@ -256,8 +253,8 @@ def test_a_restarted_server_is_not_cut_off_before_its_peers_dial_again(leader, u
     assert ("node.peer" in _text(found)) is bool(found.unfit) is (uptime_ms == 60_000)
 
 
-def test_a_server_whose_peer_port_is_blocked_knows_that_the_others_run():
-    """This is all that its own web UI has to go on."""
+def test_a_blocked_peer_port_is_diagnosed_from_the_status_of_that_server_alone():
+    """The server's web UI has no other information."""
     told = {"target": 3, "address": "h3:2281", "error": "no connection arrives"}
     found = diagnose([_up(3, link_faults=[{**told, "source": k} for k in (1, 2)])])
 
@@ -266,7 +263,7 @@ def test_a_server_whose_peer_port_is_blocked_knows_that_the_others_run():
 
 
 @pytest.mark.parametrize("is_asked", [True, False])
-def test_a_server_that_was_never_added(is_asked):
+def test_a_server_that_was_never_added_gets_the_advice_to_run_member_add(is_asked):
     """The members stay healthy, so that a script can add several servers one at a time."""
     members = [_up(k, leader=1, candidates=[] if is_asked else [4]) for k in (1, 2, 3)]
     found = diagnose(members + [_up(4, members=[])] * is_asked)
@@ -276,7 +273,7 @@ def test_a_server_that_was_never_added(is_asked):
     assert "coord member add 4" in found.advice[0]
 
 
-def test_a_server_that_cannot_write_is_not_catching_up():
+def test_a_server_that_cannot_write_is_reported_without_the_advice_to_wait():
     """Waiting does not repair a disk."""
     stuck = _up(3, leader=1, applied_term=3, is_stuck=True, directory="/data")
     found = diagnose([_up(1, leader=1), _up(2, leader=1), stuck])
@@ -286,8 +283,7 @@ def test_a_server_that_cannot_write_is_not_catching_up():
     assert "wait" not in _text(found)
 
 
-def test_minority_has_no_leader() -> None:
-    """One node of three: who is missing, how many are needed, and what still works."""
+def test_with_a_minority_up_the_diagnosis_names_the_servers_to_start() -> None:
     found = diagnose([_up(1, leader=0), _down(2), _down(3)])
 
     assert not found.serving
@@ -297,8 +293,10 @@ def test_minority_has_no_leader() -> None:
     assert "still serve stale reads" in _text(found)
 
 
-def test_a_node_without_data_is_no_voter_that_is_up() -> None:
-    """It answers under a voter's id, and can neither vote nor be let in without a leader."""
+def test_a_server_without_data_does_not_count_as_a_reachable_voter() -> None:
+    """The server replies with a voter's id, but it cannot vote, and cannot rejoin without
+    a leader.
+    """
     found = diagnose([_up(1), _up(2, members=[], cluster=""), _up(3, members=[], cluster="")])
 
     assert found.headline == "no leader: 1 of 3 voters reachable, 2 needed"
@@ -309,16 +307,14 @@ def test_a_node_without_data_is_no_voter_that_is_up() -> None:
     assert found.advice[0] == "start server 3"
 
 
-def test_election_under_way() -> None:
-    """A majority without a leader is a moment, not a fault."""
+def test_a_majority_without_a_leader_is_reported_as_an_election_in_progress() -> None:
     found = diagnose([_up(1), _up(2), _down(3)])
 
     assert not found.serving
     assert "an election is in progress" in found.headline
 
 
-def test_voters_cut_off_from_each_other() -> None:
-    """Nodes that clients reach and peers do not: the peer port is named."""
+def test_voters_that_cannot_reach_each_other_get_advice_about_the_peer_port() -> None:
     found = diagnose([_up(1, cut_off=(2, 3)), _up(2, cut_off=(1,)), _up(3, cut_off=(1,))])
 
     assert found.headline == "no leader: the voters cannot reach each other"
@@ -327,7 +323,7 @@ def test_voters_cut_off_from_each_other() -> None:
     assert "start server 3" in diagnose([_up(1, cut_off=(2, 3)), _up(2), _down(3)]).advice
 
 
-def test_a_blocked_peer_port_is_blamed_for_the_server_that_it_keeps_behind():
+def test_a_blocked_peer_port_is_reported_as_the_cause_of_a_lagging_server():
     fault = {"source": 1, "target": 2, "address": "h2:2281", "error": "no answer"}
     ahead = _up(1, cut_off=(2, 3), link_faults=[fault], commit=90, log_last=90, lag=STOPPED)
     found = diagnose([ahead, _up(2, cut_off=(1, 3), log_last=10, lag=STOPPED), _down(3)])
@@ -347,40 +343,39 @@ def test_a_stuck_disk_does_not_hide_a_cut_link():
     assert "server 1 is not connected to server 2" in found.reasons
 
 
-def test_stale_leader_is_not_believed() -> None:
-    """A node of an older term may still name a leader: the newest term decides."""
+def test_a_leader_of_an_older_term_is_ignored() -> None:
     old = _up(1, term=3, leader=1)
 
     assert not diagnose([old, _up(2), _up(3)]).serving
     assert diagnose([old, _up(2, leader=3), _up(3, leader=3)]).leader == 3
 
 
-def test_a_leader_that_denies_it_is_none() -> None:
-    """The others may not have noticed yet that it has stepped down."""
+def test_the_cluster_is_not_serving_if_the_named_leader_is_a_follower() -> None:
+    """The other servers may not have noticed yet that the leader has stepped down."""
     denying = _up(2, leader=2, role="follower")
 
     assert not diagnose([_up(1, leader=2), denying, _up(3, leader=2)]).serving
 
 
-def test_learners_are_not_asked_who_leads() -> None:
-    """They take no part in elections, and remember their last leader for ever."""
+def test_the_leader_that_a_learner_reports_is_ignored() -> None:
+    """Learners take no part in elections, and report their last leader indefinitely."""
     members = [*MEMBERS, {**MEMBERS[0], "id": 4, "role": "learner"}]
     voters = [_up(k, members=members, leader=0) for k in (2, 3)]
 
     assert not diagnose([_down(1), *voters, _up(4, members=members, leader=1)]).serving
 
 
-def test_a_minority_that_names_a_leader_serves_nobody() -> None:
-    """One that waits for a snapshot does not notice that the others are gone; one that was
-    wiped is none of the voters."""
+def test_the_cluster_is_not_serving_if_only_a_minority_reports_a_leader() -> None:
+    """A server that waits for a snapshot does not notice that the others are down. A wiped server
+    does not count as a voter.
+    """
     wiped = _up(3, members=[], cluster="")
 
     for other in (_down(3), wiped):
         assert not diagnose([_up(1, leader=2), _down(2), other]).serving
 
 
-def test_nobody_answers() -> None:
-    """Each address gets its own reason, and the way out is named."""
+def test_if_no_server_is_reachable_the_errors_are_listed_by_address() -> None:
     found = diagnose([_down(1), _down(2, "no answer within 2 s")])
 
     assert found.headline == "no server is reachable"
@@ -394,7 +389,7 @@ HELD = _up(
 )
 
 
-def test_a_second_cluster_is_the_headline_but_does_not_hold_up_a_wait():
+def test_a_second_cluster_is_in_the_headline_but_does_not_block_a_status_wait():
     views = [_up(k, leader=1, foreign_peers=OLD_HOST) for k in (1, 2, 3)]
     found, wait = diagnose(views), StatusWait(0, 60_000)
 
@@ -404,35 +399,35 @@ def test_a_second_cluster_is_the_headline_but_does_not_hold_up_a_wait():
 
 
 @pytest.mark.parametrize("other", [_down(2), _up(3, cluster="old")])
-def test_no_advice_revives_or_hides_a_second_cluster(other):
-    """The advice was to start the other old servers, or to ask fewer hosts."""
+def test_if_a_second_cluster_is_running_only_the_advice_about_it_is_given(other):
+    """Starting the other old servers would revive that cluster, and querying fewer hosts would hide
+    it.
+    """
     assert diagnose([_up(1, foreign_peers=OLD_HOST), other]).advice == TWO_CLUSTERS
 
 
-def test_a_restored_server_that_waits_is_no_second_cluster():
+def test_a_waiting_restored_server_is_not_reported_as_a_second_cluster():
     found = diagnose([*(_up(k, leader=1, foreign_peers=OLD_HOST) for k in (1, 2)), HELD])
 
     assert not found.has_rival
     assert found.headline.endswith("needs a decision")
 
 
-def test_a_restored_server_is_not_said_to_have_no_data():
+def test_a_restored_server_is_not_reported_as_having_no_data():
     text = _text(diagnose([_up(1), _down(2), HELD]))
 
     assert "server 3 cannot vote: restored" in text
     assert "no data" not in text
 
 
-def test_two_clusters_in_one_connect_string() -> None:
-    """Nodes of different clusters are told apart instead of being added up."""
+def test_servers_of_different_clusters_in_one_connect_string_are_reported() -> None:
     found = diagnose([_up(1, leader=1), _up(2, leader=2, cluster="other")])
 
     assert not found.serving
     assert "different clusters" in found.headline
 
 
-def test_cluster_that_was_never_founded() -> None:
-    """Empty nodes say what they wait for."""
+def test_servers_that_wait_for_the_bootstrap_report_the_reason() -> None:
     waiting = "server 3 has not been heard"
     found = diagnose([_up(1, members=[], cluster="", why_no_leader=waiting), _down(2)])
 
@@ -441,22 +436,21 @@ def test_cluster_that_was_never_founded() -> None:
 
 
 @pytest.mark.parametrize("leader", [0, 2])
-def test_a_server_without_a_snapshot_is_named_once(leader):
+def test_a_server_without_a_snapshot_is_reported_once(leader):
     found = diagnose([_up(it, leader=leader, lacks_snapshot=it == 1) for it in (1, 2, 3)])
 
     assert not found.healthy
     assert sum("server 1: it has no usable snapshot" in it for it in found.reasons) == 1
 
 
-def test_a_leader_without_a_snapshot_is_blamed_for_a_follower_that_needs_one():
+def test_a_follower_that_needs_a_snapshot_that_the_leader_lacks_is_reported():
     leader = _up(2, leader=2, lacks_snapshot=True, log_first=9, log_last=10)
     found = diagnose([_up(1, leader=2, log_last=7), leader, _up(3, leader=2, log_last=8)])
 
     assert found.reasons[0] == "server 1 cannot catch up until the leader, server 2, has a snapshot"
 
 
-def test_alarms_spoil_the_health() -> None:
-    """A node that refuses writes or disagrees with the others is named, though all are up."""
+def test_alarms_make_the_cluster_unhealthy() -> None:
     found = diagnose(
         [
             _up(1, leader=2, writes_allowed=False),
@@ -475,8 +469,8 @@ def test_alarms_spoil_the_health() -> None:
     )
 
 
-def test_unknown_and_missing_keys_are_harmless() -> None:
-    """A node of another version may say more, or less."""
+def test_unknown_and_missing_status_keys_are_tolerated() -> None:
+    """A server of another version may send more or fewer keys."""
     view = NodeView.of(Answer("h:1", ({"node": 1, "novelty": [1]},)))
 
     assert view.id == 1
@@ -485,8 +479,10 @@ def test_unknown_and_missing_keys_are_harmless() -> None:
 
 
 @pytest.mark.parametrize("leader", [1, 2])
-def test_names_that_resolve_only_inside_the_cluster(leader: int) -> None:
-    """The server that answers is believed about its peers, whether it leads or follows."""
+def test_believe_links_uses_peer_reports_for_servers_whose_names_do_not_resolve(
+    leader: int,
+) -> None:
+    """Some host names resolve only inside the cluster. The reporting server may lead or follow."""
     unresolved = [_down(k, "Name or service not known") for k in (2, 3)]
 
     def seen(*cut_off: int) -> Diagnosis:
@@ -501,8 +497,7 @@ def test_names_that_resolve_only_inside_the_cluster(leader: int) -> None:
 
 
 @pytest.mark.parametrize(("state", "ending"), [(None, "missing"), ({"lag": ADVANCING}, "behind")])
-def test_an_observer_does_not_endanger_the_quorum(state, ending):
-    """Its state is reported without the warnings that apply to voters."""
+def test_a_missing_or_lagging_observer_is_reported_without_a_quorum_warning(state, ending):
     members = [MEMBERS[0], {**MEMBERS[1], "role": "learner"}]
     observer = _up(2, leader=1, members=members, **state) if state else _down(2)
     found = diagnose([_up(1, leader=1, members=members), observer])
@@ -512,8 +507,7 @@ def test_an_observer_does_not_endanger_the_quorum(state, ending):
     assert "stop" not in _text(found)
 
 
-def test_a_refused_login_is_not_an_outage():
-    """The advice used to be to start the servers."""
+def test_a_refused_login_is_not_reported_as_an_outage():
     view = NodeView("h1:2181", error="the token has expired", cause=Cause.LOGIN_REFUSED)
 
     assert diagnose([view]).headline == "the servers refused the login"
@@ -539,7 +533,7 @@ def test_a_frozen_server_is_not_mistaken_for_a_wrong_address(is_silent: bool) ->
 )
 @pytest.mark.parametrize("step", [1, -1])
 def test_a_duplicate_id_does_not_hide_the_real_server(state, step):
-    """The order of --hosts does not matter."""
+    """The result does not depend on the order of --hosts."""
     wrong = replace(_up(2, **state), address="h3:2181")
     found = diagnose([_up(1, leader=1), _up(2, leader=1), wrong][::step])
 
@@ -550,7 +544,7 @@ def test_a_duplicate_id_does_not_hide_the_real_server(state, step):
 
 @pytest.mark.parametrize("instance", ["", "a"])
 def test_one_server_at_two_addresses_counts_once(instance):
-    """It is neither a duplicate nor a majority."""
+    """The two replies are not reported as a duplicate id, and do not form a majority."""
     first = _up(1, leader=1, instance=instance)
     twice = [first, replace(first, address="alias:2181", applied=11)]
 
@@ -558,8 +552,8 @@ def test_one_server_at_two_addresses_counts_once(instance):
     assert not diagnose(twice).serving
 
 
-def test_a_broken_link_explains_the_silence_of_the_leader():
-    """The web UI of the faulty server said that the leader may be paused."""
+def test_a_dns_error_on_the_link_to_the_leader_gives_only_advice_about_dns():
+    """Otherwise the web UI of the faulty server would suggest that the leader is paused."""
     error = "Temporary failure in name resolution"
     fault = {"source": 3, "target": 1, "address": "h1:2281", "error": error}
     found = diagnose([_up(2, leader=1), _up(3, leader=1, link_faults=[fault])])
@@ -567,7 +561,7 @@ def test_a_broken_link_explains_the_silence_of_the_leader():
     assert found.advice == ("server 3 cannot resolve h1: check the name and that host's DNS",)
 
 
-def test_a_server_s_faulty_certificate_is_named_before_its_links() -> None:
+def test_advice_about_a_faulty_certificate_comes_before_advice_about_links() -> None:
     tls = {"reload_error": "this server's certificate (CN=server-3) has been revoked"}
     views = [_up(k, leader=2, cut_off=(3,)) for k in (1, 2)] + [_up(3, cut_off=(1, 2), tls=tls)]
 
@@ -576,7 +570,7 @@ def test_a_server_s_faulty_certificate_is_named_before_its_links() -> None:
 
 @pytest.mark.parametrize("reporter", [2, 3])
 def test_a_server_that_refuses_clients_is_not_healthy(reporter):
-    """The leader reports it for a follower of an older release."""
+    """If the follower runs an older release, the leader reports the refusal instead."""
     others = [_up(k, leader=2) for k in (1, 2, 3) if k != reporter]
     found = diagnose([*others, _up(reporter, leader=2, refusing=[3])])
 
@@ -598,8 +592,8 @@ def test_a_server_that_refuses_clients_is_not_healthy(reporter):
         ("waiting for the initial members", True),
     ],
 )
-def test_restored_or_imported_data_needs_no_other_server(why, needs_peers):
-    """The advice was to start the old servers, which holds up a restore."""
+def test_a_restored_or_imported_server_gets_no_advice_to_start_other_servers(why, needs_peers):
+    """Starting the old servers would block the restore."""
     view = _up(3, members=[], cluster="", why_no_leader=why)
     fault = LinkFault(3, 1, "h1:2281", "Connection refused")
     text = _text(diagnose([_down(1), replace(view, link_faults=(fault,))]))
@@ -608,11 +602,12 @@ def test_restored_or_imported_data_needs_no_other_server(why, needs_peers):
     assert ("start server 1" in text) is needs_peers
 
 
-def test_an_unconfirmed_restore_keeps_the_text_that_released_commands_look_for():
+def test_the_unconfirmed_restore_suffix_that_released_clis_match_is_unchanged():
     assert zlib.crc32(UNCONFIRMED_SUFFIX.encode()) == 4002068681
 
 
-def test_an_empty_server_is_not_said_to_lack_every_revision_of_an_import() -> None:
+def test_an_empty_server_after_an_import_is_reported_as_having_no_data_yet() -> None:
+    """Imported revisions are huge, so a count of missing entries would be misleading."""
     full = [_up(k, leader=1, commit=10**15, applied=10**15) for k in (1, 2)]
     empty = _up(3, leader=1, applied=0, members=[], lag={"entries": 10**15})
 
@@ -620,7 +615,9 @@ def test_an_empty_server_is_not_said_to_lack_every_revision_of_an_import() -> No
 
 
 @pytest.mark.parametrize(("lag", "is_ready"), [(0, True), (1, False)])
-def test_a_hidden_member_that_lacks_the_snapshot_is_not_ready(lag: int, is_ready: bool) -> None:
+def test_an_unreachable_member_that_lacks_the_snapshot_is_not_ready(
+    lag: int, is_ready: bool
+) -> None:
     members = [{**it, "reachable": True, "lag": lag} for it in MEMBERS]
     log = {"commit": 10, "earlier_commit": 5, "log_first": 11, "log_last": 10}
     views = [_up(k, leader=1, members=members, **log) for k in (1, 2)]

@@ -22,8 +22,8 @@ STEPS = st.lists(
 
 @pytest.mark.slow
 @given(STEPS)
-def test_a_server_that_has_caught_up_holds_what_was_committed_a_moment_ago(steps):
-    """Whatever happens to the probes, their answers and the entries."""
+def test_a_caught_up_server_has_every_committed_entry_older_than_the_lag_limit(steps):
+    """This holds for any order of probes, replies, lost replies and new entries."""
     meter, now_ms, durable, applied = LagMeter(0, ELECTION_MS), 0, 0, 0
     commits, answers, prompt_ms = [(0, 0)], [], None
 
@@ -77,8 +77,7 @@ def test_a_busy_server_catches_up_and_stays_ready():
     assert all(lag.is_caught_up for lag in lags[10:])
 
 
-def test_a_burst_does_not_make_a_server_unready():
-    """It receives nothing for two seconds."""
+def test_a_server_stays_caught_up_during_a_two_second_gap_in_replication():
     lags = follow(*[lambda step: step - 50 if 50 < step <= 60 else 0] * 2)
 
     assert all(lag.is_caught_up for lag in lags)
@@ -92,15 +91,14 @@ def test_a_server_that_receives_entries_late_does_not_catch_up():
     assert last.describe() == "is 10 entries behind, and was last up to date 2.0 s ago; it advances"
 
 
-def test_a_server_that_stays_late_stops_counting():
-    """It had caught up once, and so counted for ever while it stayed two seconds behind."""
+def test_a_server_that_stays_two_seconds_behind_is_no_longer_caught_up():
     lags = follow(*[lambda step: 10 if step > 50 else 0] * 2)
 
     assert lags[49].is_caught_up
     assert not any(lag.is_caught_up for lag in lags[70:])
 
 
-def test_a_server_that_stops_is_told_from_one_that_is_slow():
+def test_a_stalled_server_is_distinguished_from_a_slow_one():
     """Both fall further and further behind."""
     stopped = follow(*[lambda step: max(0, step - 50)] * 2)[-1]
     slow = follow(*[lambda step: step // 2] * 2)[-1]
@@ -112,15 +110,15 @@ def test_a_server_that_stops_is_told_from_one_that_is_slow():
     assert not slow.is_caught_up
 
 
-def test_a_server_that_stopped_some_seconds_ago_is_not_said_to_advance():
-    """Its last progress was a little later than its last proof of being up to date."""
+def test_a_server_that_stalled_seconds_ago_is_not_reported_as_advancing():
+    """Its last progress came shortly after it was last known to be up to date."""
     lag = Lag(ms=8_000, still_ms=7_500, is_since_start=False, entries=5)
 
     assert lag.describe().endswith("; it has not advanced for 7.5 s")
 
 
-def test_a_server_whose_answers_come_late_is_not_called_0_entries_behind():
-    """It holds all that the late answers cover."""
+def test_a_server_with_late_probe_replies_is_not_reported_as_0_entries_behind():
+    """The server has every entry up to the commit index in the late reply."""
     meter = LagMeter(0, ELECTION_MS)
     meter.sent(1, 0)
     meter.answered(1, 7, 1_500)
@@ -128,8 +126,8 @@ def test_a_server_whose_answers_come_late_is_not_called_0_entries_behind():
     assert meter.measure(1_500, durable=7, applied=7).describe().startswith("learns too late")
 
 
-def test_a_server_without_answers_claims_nothing():
-    """It has applied its whole log, which proves nothing."""
+def test_a_server_without_probe_replies_is_not_caught_up():
+    """The server has applied its whole log, but the leader may have committed more."""
     lag = LagMeter(0, ELECTION_MS).measure(500, durable=7, applied=7)
 
     assert not lag.is_caught_up
@@ -140,5 +138,5 @@ def test_a_server_without_answers_claims_nothing():
 
 
 def test_the_fields_of_a_later_release_are_ignored():
-    """A command may be older than the server."""
+    """The CLI may be older than the server."""
     assert Lag.of({"is_caught_up": True, "ms": 5, "new": 1}) == Lag(is_caught_up=True, ms=5)

@@ -1,4 +1,4 @@
-"""What a voter concludes from its pings and test writes."""
+"""How a voter measures its links with pings, and its disk with test writes."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ def round_trip_ms(times):
     return meter.speed(200 * len(times), 0).round_trip_ms
 
 
-def test_one_pause_is_ignored_but_frequent_ones_are_not():
+def test_the_round_trip_time_ignores_one_slow_ping_but_not_frequent_ones():
     assert round_trip_ms([1] * 7 + [150]) == 1
     assert round_trip_ms([1, 1, 80, 1, 80, 1, 80, 1]) == 80
 
 
-def test_an_unanswered_ping_counts_with_its_age_and_with_what_has_arrived_since():
+def test_an_unanswered_ping_reports_its_age_and_the_bytes_received_since():
     meter = LinkMeter()
     ping(meter, 0, 1)
     for at_ms in range(1_000, 100_000, 100):
@@ -34,7 +34,7 @@ def test_an_unanswered_ping_counts_with_its_age_and_with_what_has_arrived_since(
     assert meter.large_size_due(100_000, is_urgent=True) == 0
 
 
-def test_a_later_answer_ends_the_wait_for_lost_pings():
+def test_a_reply_to_a_later_ping_discards_earlier_unanswered_pings():
     meter = LinkMeter()
     meter.send(0, 0, 0)
     ping(meter, 9_000, 2)
@@ -42,7 +42,7 @@ def test_a_later_answer_ends_the_wait_for_lost_pings():
     assert meter.speed(9_500, 0).round_trip_ms == 2
 
 
-def test_bandwidth_leaves_out_the_distance_and_falls_while_a_large_ping_is_late():
+def test_bandwidth_excludes_the_round_trip_time_and_falls_while_a_large_ping_is_late():
     meter = LinkMeter()
     ping(meter, 0, 100)
     ping(meter, 0, 104, LARGE_BYTES)
@@ -53,7 +53,7 @@ def test_bandwidth_leaves_out_the_distance_and_falls_while_a_large_ping_is_late(
     assert meter.speed(2_100, 0).bytes_per_ms == LARGE_BYTES // 1_000
 
 
-def test_lost_large_pings_become_rare_but_never_stop():
+def test_large_pings_back_off_to_the_maximum_interval_while_they_are_lost():
     meter, sent_ms = LinkMeter(), []
     ping(meter, 0, 1)
     for now_ms in range(0, 600_000, 1_000):
@@ -71,7 +71,7 @@ def test_lost_large_pings_become_rare_but_never_stop():
 
 
 def test_a_new_link_gets_a_large_ping_only_after_an_answer():
-    """The peer could not answer yet, and a routine restart showed a broken link for seconds."""
+    """The peer may not be able to reply yet, so a routine restart would look like a broken link."""
     meter = LinkMeter()
     meter.send(0, 0, 0)
     assert meter.large_size_due(150, is_urgent=False) == 0
@@ -93,7 +93,8 @@ def test_urgent_pings_leave_most_of_a_slow_link_free():
     assert slow.large_size_due(2_600, is_urgent=True) == 0
 
 
-def test_a_fast_link_gets_enough_to_use_up_a_burst_only_while_the_leader_is_blocked():
+def test_a_fast_link_gets_bursts_of_pings_only_while_the_link_to_the_leader_is_blocked():
+    """A single ping could pass a rate limiter at full speed, so the link would look too fast."""
     meter, sent = LinkMeter(), 0
     ping(meter, 0, 1)
     ping(meter, 0, 1, LARGE_BYTES)
@@ -109,7 +110,7 @@ def test_a_fast_link_gets_enough_to_use_up_a_burst_only_while_the_leader_is_bloc
     assert meter.large_size_due(2_100, is_urgent=True, is_leader_blocked=True) == 0
 
 
-def test_a_stuck_disk_shows_without_a_result_and_is_not_tested_again():
+def test_an_unfinished_test_write_reports_its_age_and_prevents_further_tests():
     meter = DiskMeter()
     meter.began(0)
     meter.ended(2)

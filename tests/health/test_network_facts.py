@@ -39,7 +39,7 @@ def _text(found):
 
 @pytest.mark.parametrize("make", [_view, _member], ids=["new cluster", "running cluster"])
 def test_both_ends_of_a_failing_link_show_their_addresses(make):
-    """A peer port on loopback was blamed on a firewall."""
+    """A peer port that listens on loopback must not be blamed on a firewall."""
     views = [make(1, reaches=[2], refused=[3]), make(2, reaches=[1, 3])]
     found = diagnose([*views, make(3, listens="127.0.1.1:2281", reaches=[1, 2])])
 
@@ -55,15 +55,14 @@ def test_both_ends_of_a_failing_link_show_their_addresses(make):
     assert "firewall" not in _text(found)
 
 
-def test_a_single_answer_shows_its_own_addresses():
-    """Inside a container, only the local server may be asked."""
+def test_the_addresses_are_shown_if_only_one_server_replies():
+    """Inside a container, the command may be able to query only the local server."""
     found = diagnose([_view(1, listens="127.0.0.1:2281", refused=[2, 3])])
 
     assert "on 127.0.0.1:2281 (node.peer), advertises a:2281, and reaches no other" in _text(found)
 
 
-def test_a_stopped_server_does_not_bring_up_the_addresses_of_the_others():
-    """They have nothing to do with it."""
+def test_listen_addresses_are_not_shown_if_a_server_is_merely_stopped():
     views = [_member(k, reaches=[3 - k], refused=[3]) for k in (1, 2)]
 
     assert "listens for peers" not in _text(
@@ -72,8 +71,10 @@ def test_a_stopped_server_does_not_bring_up_the_addresses_of_the_others():
 
 
 @pytest.mark.parametrize("cluster", ["c", ""], ids=["joined", "not joined"])
-def test_a_server_without_data_names_the_survivor(cluster):
-    """After the loss of a majority, it said to wait for the leader and blamed cluster.initial."""
+def test_a_server_without_data_reports_the_peer_that_still_has_data(cluster):
+    """After the loss of a majority, waiting for a leader or changing cluster.initial does
+    not help.
+    """
     view = _view(1, reaches=[2, 3], holders=[3], cluster=cluster)
     found = diagnose([view])
 
@@ -84,8 +85,8 @@ def test_a_server_without_data_names_the_survivor(cluster):
 
 
 @pytest.mark.parametrize("fields", [{"refused": [3]}, {"network": None}], ids=["down", "0.4.0"])
-def test_a_server_without_data_that_reaches_no_survivor(fields):
-    """It has joined a cluster, so the advice for a new cluster does not apply."""
+def test_restore_is_advised_if_a_server_without_data_reaches_no_peer_with_data(fields):
+    """The server has joined a cluster, so the advice for a new cluster does not apply."""
     text = _text(diagnose([_view(1, cluster="c", **fields)]))
 
     assert "`coord restore`" in text
@@ -105,8 +106,8 @@ def test_a_server_without_data_that_reaches_no_survivor(fields):
         (PEERS, ("a:2181", "", ""), ""),
     ],
 )
-def test_members_that_advertise_one_address_are_not_healthy(peers, clients, shared):
-    """A copied configuration file with a new id, but the old addresses, passed as healthy."""
+def test_members_that_advertise_the_same_address_make_the_cluster_unhealthy(peers, clients, shared):
+    """This happens if a configuration file is copied and only its id is changed."""
     found = diagnose([_member(k, peers, clients) for k in IDS])
 
     assert found.serving

@@ -36,7 +36,9 @@ def _opens_session(http):
 
 @pytest.mark.integration
 def test_a_server_sends_exactly_the_declared_keys(tmp_path):
-    """A check of ``coord doctor`` takes a missing key for an older server, and stays silent."""
+    """If a key is missing, ``coord doctor`` assumes an older server and silently skips
+    its check.
+    """
     # This limit is reported only if it is below the limit on all connections.
     environment = {"COORD_LIMITS_CONNECTIONS_PER_ADDRESS_MAX": "10"}
     with contextlib.closing(Cluster(tmp_path, 1)) as cluster:
@@ -55,7 +57,7 @@ def test_a_server_sends_exactly_the_declared_keys(tmp_path):
 
 @pytest.mark.integration
 def test_http_sessions_do_not_count_towards_the_usage_of_connections(tmp_path):
-    """They are not subject to the limit per address, but ``CoordLimitNear`` fired at 133%."""
+    """The limit per address does not apply to them, so ``CoordLimitNear`` would fire wrongly."""
     http = f"127.0.0.1:{free_port()}"
     settings = ["--set", f"node.http={http}", "--set", "limits.connections_per_address_max=3"]
     with contextlib.closing(Cluster(tmp_path, 1)) as cluster:

@@ -1,4 +1,4 @@
-"""When a leader has a rival, and which followers are slow."""
+"""Which followers are slow, and when the leader has a rival: a voter that would lead faster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TWO_MBIT = 250
 
 
 def survey(voters=3, usual=FAST, links=None, syncs=None, unheard=()):
-    """Server 1 leads. ``links`` replaces single ends' views, and None removes one."""
+    """Server 1 leads. ``links`` overrides the speed that one end measures, and None removes it."""
     ids = range(1, voters + 1)
     views = dict.fromkeys(permutations(ids, 2), usual) | (links or {})
     speeds = {
@@ -54,12 +54,12 @@ def rival(found, stuck_ms=0, tolerated_ms=0, unfit=()):
     ],
     ids=["link", "CPU, which only the others notice", "disk", "link, and one of five is down"],
 )
-def test_a_slow_leader_has_a_rival(slow):
+def test_a_fit_follower_is_chosen_to_replace_a_slow_leader(slow):
     assert rival(slow) == 2
     assert rival(slow, unfit={2}) == 3
 
 
-def test_the_evidence_says_what_was_measured():
+def test_the_evidence_against_a_slow_leader_contains_the_measurements():
     found = survey(links=of(1, clogged(TWO_MBIT)), syncs={1: 7}).rival(1_500, 0, ())
 
     for fact in ("server 2 takes 2000 ms", "syncs in 7 ms", "nothing for 1500 ms"):
@@ -74,7 +74,7 @@ def test_the_evidence_says_what_was_measured():
     sync_ms=st.integers(0, 5_000),
     is_shared=st.booleans(),
 )
-def test_equal_servers_have_no_rival_however_long_the_leaders_queues_are(
+def test_long_queues_are_no_reason_to_change_the_leader_if_all_servers_are_equal(
     voters, latency_ms, rate, queued_ms, sync_ms, is_shared
 ):
     ids = range(1, voters + 1)
@@ -100,26 +100,26 @@ def test_a_faulty_follower_is_no_reason_to_change_the_leader(found):
     assert rival(found) is None
 
 
-def test_a_leader_that_the_majority_needs_has_no_rival():
+def test_the_leader_is_kept_if_there_is_no_majority_without_it():
     """Its commits may wait for a follower that is catching up."""
     assert rival(survey(links=of(3, None), unheard=[3]), stuck_ms=60_000) is None
 
 
-def test_stuck_commits_count_even_if_their_cause_is_not_measured():
+def test_stuck_commits_are_a_reason_to_change_the_leader_even_if_all_speeds_are_normal():
     assert rival(survey(), stuck_ms=2_000) == 2
 
 
 @pytest.mark.parametrize(("view", "unheard"), [(clogged(TWO_MBIT), []), (None, [3])])
-def test_one_bad_link_of_the_leader_makes_a_rival_of_the_third_voter(view, unheard):
+def test_if_the_leaders_link_to_one_follower_is_bad_the_other_follower_is_chosen(view, unheard):
     assert rival(survey(links=of(1, view, [3]), unheard=unheard)) == 2
 
 
-def test_a_tolerated_delay_counts_only_once_it_has_grown_much():
+def test_the_leader_is_replaced_only_if_its_delay_far_exceeds_the_tolerated_delay():
     assert rival(survey(links=of(1, LinkSpeed(90, 1_000))), tolerated_ms=80) is None
     assert rival(survey(links=of(1, LinkSpeed(900, 1_000))), tolerated_ms=80) == 2
 
 
-def test_a_follower_is_slow_by_its_disk_or_by_all_of_its_links():
+def test_a_follower_is_slow_if_its_disk_or_all_of_its_links_are_slow():
     assert survey().slow_followers({}) == {}
     assert survey(links=of(1, clogged(TWO_MBIT), [3])).slow_followers({}) == {}
     assert "850 ms" in survey(syncs={3: 850}).slow_followers({})[3]
@@ -127,14 +127,14 @@ def test_a_follower_is_slow_by_its_disk_or_by_all_of_its_links():
 
 
 @pytest.mark.parametrize("voters", [[2], [2, 3]])
-def test_a_leader_that_is_being_removed_has_no_rival(voters):
+def test_no_replacement_is_chosen_for_a_leader_that_is_being_removed(voters):
     """It leads until its removal has committed, and then steps down by itself."""
     speeds = survey(links=of(1, clogged(TWO_MBIT))).speeds
 
     assert rival(Survey(1, voters, speeds), stuck_ms=2_000) is None
 
 
-def test_a_rival_that_would_only_swap_one_slow_link_for_another_is_none():
+def test_the_leader_is_kept_if_every_candidate_also_has_a_slow_link():
     links = of(1, clogged(TWO_MBIT), [5])
     assert rival(survey(5, links=links)) == 2
 
@@ -148,8 +148,8 @@ def test_the_leaders_slow_link_to_a_voter_is_no_reason_to_choose_that_voter():
     assert rival(survey(links=of(1, clogged(TWO_MBIT), [3])), unfit={2}) is None
 
 
-def test_a_long_queue_on_a_fast_link_is_no_fault():
-    """The follower at its end may be catching up."""
+def test_a_long_queue_on_a_fast_link_is_no_reason_to_change_the_leader():
+    """The follower on that link may be catching up."""
     assert rival(survey(links=of(1, clogged(FAST.bytes_per_ms), [3]))) is None
 
 
@@ -158,7 +158,7 @@ def test_a_long_queue_on_a_fast_link_is_no_fault():
     [survey(5, syncs={3: 850}), survey(5, links=of(3, LinkSpeed(1, TWO_MBIT), range(1, 6)))],
     ids=["disk", "link"],
 )
-def test_a_slow_voter_is_outclassed_as_a_successor(found):
+def test_is_outclassed_is_true_only_for_the_voter_with_a_slow_disk_or_link(found):
     assert [it for it in (2, 3, 4, 5) if found.is_outclassed(it, gone=1)] == [3]
 
 
@@ -167,7 +167,7 @@ def test_a_slow_voter_is_outclassed_as_a_successor(found):
     [survey(syncs={3: 850}), survey(links=of(2, None, [3])), survey(unheard=[2, 3])],
     ids=["each needs the slow disk", "no majority is left", "nothing is known"],
 )
-def test_nobody_is_outclassed_if_no_successor_would_do_better(found):
+def test_is_outclassed_is_false_if_no_other_voter_would_be_a_faster_leader(found):
     assert not any(found.is_outclassed(it, gone=1) for it in (2, 3))
 
 
@@ -193,15 +193,17 @@ def test_distance_alone_does_not_make_a_follower_slow(trips_ms, rate, is_slow):
     assert list(survey(links=links, syncs={3: 200}).slow_followers(distances)) == [3]
 
 
-def test_a_fast_link_to_a_slow_voter_does_not_make_up_for_a_blocked_link_to_a_healthy_one():
-    """The two counted the same, so the healthy voter's clients went on waiting."""
+def test_a_leader_with_a_blocked_link_to_a_healthy_voter_is_replaced():
+    """The leader's fast link to a slow voter must not offset this, or the clients of the healthy
+    voter would keep waiting.
+    """
     slow_voter = of(5, LinkSpeed(2_300, 125), (2, 3, 4))
 
     assert rival(survey(5, links=slow_voter)) is None
     assert rival(survey(5, links=slow_voter | of(1, clogged(125), [4]))) in (2, 3)
 
 
-def test_the_rival_may_succeed_a_slow_leader_although_an_unfit_voter_is_faster():
+def test_slow_successors_excludes_the_chosen_rival_even_if_an_unfit_voter_is_faster():
     def link(*ends):
         return LinkSpeed(900 if 1 in ends else 1 if 2 in ends else 40, 100_000)
 

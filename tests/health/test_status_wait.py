@@ -1,4 +1,7 @@
-"""When a wait lets a server stop, on a virtual clock, and what the status says meanwhile."""
+"""When ``StatusWait`` allows a server to be stopped, and what the status reports meanwhile.
+
+The tests use a virtual clock.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,9 @@ def between(ends, **fields):
     ],
 )
 def test_a_safe_stop_is_allowed_within_seconds(state):
-    """Also with a stopped observer, earlier releases, distant sites or a busy or slow leader."""
+    """The cases include a stopped observer, earlier releases, distant sites and a busy or slow
+    leader.
+    """
     assert 3_000 <= passes_at(lambda now_ms: cluster(now_ms, **state), limit_ms=0) < PROMPT_MS
     assert passes_at(lambda now_ms: cluster(now_ms, **state)) < PROMPT_MS
 
@@ -101,7 +106,7 @@ def test_a_safe_stop_is_allowed_within_seconds(state):
         {"fields": {2: EXPIRED, 3: EXPIRED}},
     ],
 )
-def test_no_stop_is_allowed(state):
+def test_the_wait_fails_if_stopping_a_server_is_unsafe(state):
     assert passes_at(lambda now_ms: cluster(now_ms, **state), limit_ms=60_000) is None
 
 
@@ -116,14 +121,14 @@ def test_no_stop_is_allowed(state):
         {"observers": 1, "fields": {4: ADVANCING}},
     ],
 )
-def test_a_member_that_is_not_needed_delays_a_stop_but_does_not_prevent_it(state):
+def test_a_faulty_member_that_the_quorum_does_not_need_only_delays_a_stop(state):
     assert passes_at(lambda now_ms: cluster(now_ms, **state)) == RETURN_MS
     assert passes_at(lambda now_ms: cluster(now_ms, **state), limit_ms=10_000) == 10_000
 
 
 @pytest.mark.slow
-def test_a_rolling_restart_of_five_waits_for_the_server_that_is_returning():
-    """It takes 20 s to start, and then two minutes to catch up."""
+def test_with_five_voters_the_wait_lasts_until_a_restarted_server_has_caught_up():
+    """The server takes 20 s to start, and then two minutes to catch up."""
 
     def views_at(now_ms):
         if now_ms < 20_000:
@@ -133,7 +138,7 @@ def test_a_rolling_restart_of_five_waits_for_the_server_that_is_returning():
     assert 143_000 <= passes_at(views_at) < 140_000 + PROMPT_MS
 
 
-def test_a_lossy_link_does_not_pass_in_a_lucky_moment():
+def test_an_intermittently_slow_link_must_stay_fast_for_the_probation_period():
     def views_at(now_ms):
         is_lucky = now_ms % 20_000 > 2_000 or now_ms > 100_000
         return cluster(now_ms, link=between((2, 3), round_trip_ms=1 if is_lucky else 1_500))
@@ -141,7 +146,7 @@ def test_a_lossy_link_does_not_pass_in_a_lucky_moment():
     assert passes_at(views_at) == 100_000 + PROBATION_MS
 
 
-def test_a_full_disk_needs_no_test_while_writes_are_refused_anyway():
+def test_a_server_with_a_full_disk_is_ready_without_a_test_write_if_writes_are_refused():
     full = {"shortage": "disk: 0 bytes free", "writes_refused": "disk: no majority"}
     full["speeds"] = {"sync_ms": 1, "synced_ago_ms": None, "links": []}
 
@@ -160,7 +165,7 @@ def test_the_status_names_a_slow_server(server, is_healthy):
 
 @pytest.mark.parametrize("answering", [3, 2])
 def test_the_status_names_a_broken_link(answering):
-    """The web UI of server 2 gets no answer from server 3, because it asks over that link."""
+    """The web UI of server 2 gets no reply from server 3, because it queries over that link."""
     found = diagnose(cluster(0, link=between((2, 3), losses=2))[:answering])
 
     assert found.headline == "serving, led by server 1, with a broken link between servers 2 and 3"
@@ -177,7 +182,7 @@ def test_the_status_names_a_broken_link(answering):
         ({"voters": 5, "down": [4, 5]}, "with members missing"),
     ],
 )
-def test_the_wait_does_not_blame_a_member_that_is_not_needed(state, cause):
+def test_the_wait_reports_missing_members_as_its_cause_only_if_they_are_needed(state, cause):
     views = cluster(0, link=between((2, 3), round_trip_ms=400), **state)
 
     pending = StatusWait(0, LIMIT_MS).observe(views, 0)
@@ -218,15 +223,17 @@ def test_the_status_warns_against_a_stop_only_if_the_wait_refuses_it(voters, sta
 
 @pytest.mark.parametrize("server", [1, 3])
 def test_a_transfer_is_advised_only_for_a_slow_leader(server):
-    """With ``raft.auto_transfer`` off, nothing else ends the delay."""
+    """With ``raft.auto_transfer`` off, only a manual transfer replaces a slow leader."""
     found = diagnose(cluster(0, fields={1: {"slow": [{"id": server, "evidence": "it crawls"}]}}))
 
     assert any("coord member transfer" in it for it in found.advice) == (server == 1)
 
 
 @pytest.mark.slow
-def test_a_crawling_link_between_followers_is_not_excused_by_an_equally_slow_one_to_the_leader():
-    """Each large ping would stop the writes for seconds once the majority depended on it."""
+def test_the_wait_fails_if_all_links_of_one_follower_have_very_low_bandwidth():
+    """Once the majority depended on that follower, each large ping would stop the writes for
+    seconds.
+    """
 
     def link(*ends):
         return {"bytes_per_s": 5_000} if 3 in ends else {}
