@@ -33,7 +33,7 @@ def source(tmp_path, *nodes, sessions=()):
 
 
 @pytest.mark.slow
-def test_everything_that_cannot_be_stored_is_named(tmp_path, target):
+def test_an_import_lists_every_znode_that_cannot_be_stored(tmp_path, target):
     """Nothing is dropped or altered: the import fails until the znodes are excluded."""
     long_name = "/bad/" + "n" * (NAME_BYTES_MAX + 1)
     nodes = node(long_name), node("/bad/big", bytes(VALUE_BYTES_MAX + 1))
@@ -50,7 +50,7 @@ def test_everything_that_cannot_be_stored_is_named(tmp_path, target):
     assert json.loads(done.stdout)["znodes"] == 5
 
 
-def test_a_session_timeout_above_the_limit_is_named(tmp_path, target):
+def test_an_import_fails_for_a_session_timeout_above_the_limit(tmp_path, target):
     """The client would otherwise get a shorter timeout than it relies on."""
     directory = source(tmp_path, sessions=[(SESSION, 30_000)])
     flags = [*target.flags, "--set", "sessions.timeout_ms_max=20000"]
@@ -62,8 +62,10 @@ def test_a_session_timeout_above_the_limit_is_named(tmp_path, target):
 
 
 @pytest.mark.slow
-def test_revocations_in_the_target_are_no_obstacle_and_outlive_a_failure(tmp_path, target):
-    """They belong to the server, not to its data."""
+def test_revoked_pem_in_the_target_does_not_block_an_import_and_is_kept(tmp_path, target):
+    """Revocation lists belong to the server, not to its data, so even a failed import
+    keeps them.
+    """
     target.directory.mkdir(exist_ok=True)
     (target.directory / "revoked.pem").write_text("lists")
     coord("import", "zookeeper-files", source(tmp_path, node("/a/b/c")), *target.flags, code=74)
@@ -84,8 +86,7 @@ def test_an_import_by_root_gives_its_files_to_the_directorys_owner(tmp_path, tar
     assert owners == {(1234, 4321)}
 
 
-def test_damage_leaves_the_target_empty(tmp_path, target):
-    """A znode without a parent and a foreign file are refused, and the import can be repeated."""
+def test_an_import_of_damaged_input_fails_and_leaves_the_target_empty(tmp_path, target):
     directory = source(tmp_path, node("/gone/child"))
     refused = coord("import", "zookeeper-files", directory, *target.flags, code=74)
     assert "/gone/child: its parent /gone is missing" in refused.stderr
@@ -97,8 +98,7 @@ def test_damage_leaves_the_target_empty(tmp_path, target):
 
 
 @pytest.mark.slow
-def test_a_target_with_data_is_left_alone(tmp_path, target):
-    """An import refuses it, and a dry run does not touch it."""
+def test_a_non_empty_target_fails_an_import_and_is_reported_by_a_dry_run(tmp_path, target):
     directory = source(tmp_path)
     target.directory.mkdir()
     (target.directory / "precious").write_text("data")
@@ -119,9 +119,10 @@ def test_a_target_with_data_is_left_alone(tmp_path, target):
 
 
 @pytest.mark.slow
-def test_revisions_start_above_an_epoch_without_writes(tmp_path, target):
-    """After a return to ZooKeeper, its zxids are ahead of the clock. Clients that had seen its
-    last election lost their sessions in the next cutover."""
+def test_revisions_start_above_zookeepers_current_epoch_even_if_it_has_no_writes(tmp_path, target):
+    """After a move back to ZooKeeper, its zxids are ahead of the clock. Clients that had seen its
+    last election would otherwise lose their sessions in the next cutover.
+    """
     directory, epoch = source(tmp_path), 2_000_000
     command = ["import", "zookeeper-files", directory, *target.flags, "--json"]
     (directory / "version-2/currentEpoch").write_bytes(b"\xff")
@@ -134,7 +135,7 @@ def test_revisions_start_above_an_epoch_without_writes(tmp_path, target):
     assert made["source_zxid"] == 10
 
 
-def test_a_missing_snapshot_is_told_from_a_wrong_directory(tmp_path, target):
+def test_a_missing_snapshot_and_a_wrong_directory_give_different_errors(tmp_path, target):
     directory = source(tmp_path)
     (directory / "version-2/snapshot.9").unlink()
     command = ["import", "zookeeper-files", *target.flags]
@@ -152,8 +153,10 @@ def wait_gone(client, path):
 
 @pytest.mark.integration
 @pytest.mark.needs("kazoo")
-def test_sessions_containers_and_ttls_go_on(tmp_path, target):
-    """Imported sessions resume or expire, also with a negative id; special znodes are reaped."""
+def test_imported_sessions_containers_and_ttl_znodes_keep_working(tmp_path, target):
+    """Sessions resume or expire, even with a negative id. Emptied containers and expired TTL znodes
+    are deleted.
+    """
     negative, silent, now_ms = SESSION - 2**63, SESSION + 1, time.time_ns() // 1_000_000
     directory = source(
         tmp_path,
@@ -217,7 +220,7 @@ def test_large_values_and_long_timeouts_are_kept(tmp_path, target):
 @pytest.mark.integration
 @pytest.mark.needs("kazoo")
 def test_an_export_can_be_imported(tmp_path, target):
-    """A subtree returns with all its metadata and its quota, but without its neighbours."""
+    """The subtree keeps all its metadata and its quota. Other subtrees are not exported."""
     from kazoo.security import make_digest_acl
 
     file, second = tmp_path / "app.snapshot", Target(1, tmp_path / "second")
@@ -247,8 +250,7 @@ def test_an_export_can_be_imported(tmp_path, target):
         second.kill()
 
 
-def test_a_dry_run_names_everything_that_will_not_work(tmp_path, target):
-    """All problems appear in one run, in the JSON and on standard error."""
+def test_a_dry_run_reports_all_problems_in_the_json_and_on_stderr(tmp_path, target):
     directory = tmp_path / "zookeeper"
     names = {"/u": ("sasl", "kafka"), "/c": ("x509", "CN=web"), "/p": ("plugin", "x")}
     snapshot(directory, 0, sessions=[(SESSION, 4_000)])
@@ -293,8 +295,10 @@ def test_a_dry_run_names_everything_that_will_not_work(tmp_path, target):
     ("configured", "unusable"),
     [("sha1", "/sha256, but its password was hashed with sha256"), ("sha256", "/sha1, but its")],
 )
-def test_acl_entries_that_no_client_can_match_are_named(tmp_path, target, configured, unusable):
-    """An import under another digest algorithm than ZooKeeper's locked users out in silence."""
+def test_an_import_warns_about_acl_entries_that_no_client_can_match(
+    tmp_path, target, configured, unusable
+):
+    """With another digest algorithm than ZooKeeper's, users would be locked out silently."""
     entries = {
         "/sha1": ("digest", digest_id("alice", "secret")),
         "/sha256": ("digest", digest_id("alice", "secret", "sha256")),
@@ -317,7 +321,7 @@ def test_acl_entries_that_no_client_can_match_are_named(tmp_path, target, config
     assert "alice:" not in done.stderr
 
 
-def test_a_wrong_digest_can_be_overruled(tmp_path, target):
+def test_ignore_digest_allows_an_import_despite_a_digest_mismatch(tmp_path, target):
     """An operator who has no better files can still migrate."""
     directory = tmp_path / "zookeeper"
     snapshot(directory, 0)
@@ -329,8 +333,8 @@ def test_a_wrong_digest_can_be_overruled(tmp_path, target):
 
 
 @pytest.mark.integration
-def test_a_piped_enter_cuts_over(coord_cluster, target):
-    """A script needs no terminal."""
+def test_a_newline_on_piped_stdin_starts_the_cutover_of_import_follow(coord_cluster, target):
+    """A script must be able to cut over without a terminal."""
     source = ["zookeeper", coord_cluster.hosts, "--follow"]
     command = [sys.executable, "-m", "coord", "import", *source, *target.flags]
 
@@ -341,7 +345,7 @@ def test_a_piped_enter_cuts_over(coord_cluster, target):
     assert "imported" in done.stdout
 
 
-def test_a_dry_run_names_the_setting_that_turns_certificates_off(tmp_path, target):
+def test_a_dry_run_advises_tls_client_auth_if_acls_use_x509(tmp_path, target):
     directory = tmp_path / "zookeeper"
     snapshot(directory, 0)
     log(directory, 1, create("/c", acl=packed_acl([Acl(ALL, "x509", "CN=web")])))

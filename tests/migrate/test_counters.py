@@ -1,4 +1,4 @@
-"""Imported znodes whose counters are at the ends of their 32 bits, on a real server."""
+"""Imported znodes whose 32-bit counters are about to overflow, on a real server."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ def numbers(server, parent, count):
     return found
 
 
-def test_numbers_continue_through_imports_and_exports(tmp_path):
-    """They restarted at 0, which was the id of an existing ledger."""
+def test_sequence_numbers_continue_past_int32_max_across_import_and_export(tmp_path):
+    """If they restarted at 0, BookKeeper would reuse the id of an existing ledger."""
     nodes = node("/ids", created=LAST - 1), node("/stuck", created=LAST)
     with Server(tmp_path / "first") as server:
         serve_import(server, snapshot(tmp_path, 9, *nodes))
@@ -67,8 +67,8 @@ def server(tmp_path_factory):
         yield server
 
 
-async def test_recipes_keep_their_order(server):
-    """A contender or a job with a restarted number came before all earlier ones."""
+async def test_locks_and_queues_keep_their_order_when_sequence_numbers_pass_int32_max(server):
+    """If the numbers wrapped, a new contender or job would come before all earlier ones."""
     async with asyncio.timeout(60), connect(server.client) as client:
         hold, waiters = await Lock(client, "/lock").acquire(), []
         for count in (2, 3, 4):
@@ -88,15 +88,13 @@ async def test_recipes_keep_their_order(server):
                 assert job.data == data
 
 
-async def test_a_full_counter_names_its_znode(server):
-    """The error says what to do."""
+async def test_an_exhausted_sequence_counter_raises_limit_error_with_the_path(server):
     async with connect(server.client) as client:
         with pytest.raises(errors.LimitError, match=r"/full has used all .* another parent"):
             await client.create("/full/n-", mode=CreateMode.PERSISTENT_SEQUENTIAL)
 
 
-async def test_a_negative_version_is_a_condition(server):
-    """Once a version had wrapped, every conditional write of a native or HTTP client failed."""
+async def test_conditional_writes_accept_a_version_that_has_wrapped_to_negative(server):
     async with connect(server.client) as client:
         assert (await client.set("/busy", b"", version=LAST)).version == -(2**31)
         version = (await client.update("/busy", lambda _: b"updated")).stat.version

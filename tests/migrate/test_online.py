@@ -1,4 +1,4 @@
-"""An online import keeps versions or names them, and ``--verify`` counts what differs."""
+"""An online import preserves versions or reports them, and ``--verify`` counts the differences."""
 
 from __future__ import annotations
 
@@ -69,8 +69,8 @@ def state(client, path):
     return node.data, node.stat.version, node.stat.aversion, client.get_acl(path)[0]
 
 
-def test_versions_continue(move):
-    """Kafka generates broker ids from a version, and handed out an id twice."""
+def test_an_online_import_preserves_data_versions_and_acl_versions(move):
+    """Kafka generates broker ids from a version, so a reset version would repeat an id."""
     versions = {f"/app/v{it}": it for it in (0, 1, 2, 3, 800, 801, 802, 1_700)}
     for path, version in versions.items():
         move.make(path, version=version, acl_version=version % 3)
@@ -82,8 +82,8 @@ def test_versions_continue(move):
     assert "differences: 0" in move.run("--verify").stdout
 
 
-def test_versions_that_are_not_kept_are_named_and_counted(move):
-    """Their data is copied all the same."""
+def test_versions_that_cannot_be_preserved_are_reported_and_counted(move):
+    """The data of those znodes is still copied."""
     move.make("/app/busy", version=11)
     move.make("/app/kept", version=10)
     move.make("/app/sealed", version=3, acl_version=1, acl=READ_ONLY)
@@ -102,7 +102,7 @@ def test_versions_that_are_not_kept_are_named_and_counted(move):
 
 
 @pytest.mark.parametrize("version", [0, 1, 4])
-def test_an_existing_top_znode_gets_the_sources_versions(move, version):
+def test_an_existing_subtree_root_gets_the_versions_of_the_source(move, version):
     """Its new ACL would forbid the writes that raise its version."""
     move.make("/app", b"v" if version else b"", version, acl_version=2, acl=NO_WRITE)
     move.target.create("/app", b"")
@@ -112,7 +112,7 @@ def test_an_existing_top_znode_gets_the_sources_versions(move, version):
     assert state(move.target, "/app") == state(move.source, "/app")
 
 
-def test_an_existing_top_znode_may_be_ahead(move):
+def test_an_existing_subtree_root_that_ends_with_a_higher_version_is_reported(move):
     """Writing its data raises a version that cannot be lowered again."""
     move.make("/app")
     move.target.create("/app", b"")
@@ -121,7 +121,7 @@ def test_an_existing_top_znode_may_be_ahead(move):
 
 
 def test_a_target_with_data_is_refused(move):
-    """So a second import cannot raise the versions again."""
+    """Otherwise a second import would raise the versions again."""
     move.make("/app/a", version=3)
     move.run()
 
@@ -134,7 +134,9 @@ def test_a_target_with_data_is_refused(move):
 @pytest.mark.parametrize("operation", [rq.CREATE, rq.MULTI])
 @pytest.mark.parametrize("has_top", [False, True])
 def test_an_interrupted_import_can_be_repeated(move, monkeypatch, operation, has_top):
-    """With replies outstanding, the copy could not be deleted, and the next import refused it."""
+    """The partial copy must be deleted even with replies outstanding, or the next import would
+    fail.
+    """
     move.make("/app", version=5)
     move.make("/app/a/b", version=5)
     if has_top:
@@ -169,7 +171,7 @@ def interrupt(monkeypatch, is_due):
     monkeypatch.setattr(wire.Connection, "call", interrupted)
 
 
-def test_a_quota_is_set_before_the_acl_of_an_existing_top_znode(move):
+def test_a_quota_is_set_before_the_acl_of_an_existing_subtree_root(move):
     """Setting a quota needs the ADMIN permission, which that ACL may withhold."""
     move.make("/app/a")
     move.source.create(LIMITS, b"count=9", make_parents=True)
@@ -182,8 +184,8 @@ def test_a_quota_is_set_before_the_acl_of_an_existing_top_znode(move):
     assert state(move.target, "/app") == state(move.source, "/app")
 
 
-def test_a_failed_import_restores_an_existing_top_znode(move, monkeypatch):
-    """The source's ACL stayed on it, and forbade deleting the rest of the copy."""
+def test_a_failed_import_restores_the_data_and_acl_of_an_existing_subtree_root(move, monkeypatch):
+    """If the source's ACL stayed on the root, it would forbid deleting the rest of the copy."""
     move.make("/app/a")
     move.source.set("/app", b"v")
     move.source.set_acl("/app", (Acl(READ | ADMIN, "world", "anyone"),))
@@ -196,8 +198,9 @@ def test_a_failed_import_restores_an_existing_top_znode(move, monkeypatch):
     assert move.target.exists("/app/a") is None
 
 
-def test_a_failed_import_does_not_write_a_top_znode_that_it_has_not_written(move, monkeypatch):
-    """The undo erased whatever the znode held by then."""
+def test_a_failed_import_keeps_data_that_another_client_wrote_to_the_subtree_root(
+    move, monkeypatch
+):
     move.make("/app/a")
     move.source.set_acl("/app", OPEN)
     move.target.create("/app", b"")
@@ -212,7 +215,7 @@ def test_a_failed_import_does_not_write_a_top_znode_that_it_has_not_written(move
 
 
 def test_the_copy_is_deleted_when_the_staging_table_fails(move, monkeypatch):
-    """It stayed on the target, so that the repeated command was refused."""
+    """A copy that stayed on the target would make the next import fail."""
     move.make("/app/a")
     by_path = Staging.by_path
 
@@ -227,8 +230,8 @@ def test_the_copy_is_deleted_when_the_staging_table_fails(move, monkeypatch):
     assert move.target.exists("/app") is None
 
 
-def test_a_large_copy_is_deleted_after_the_terminal_has_closed(move, monkeypatch):
-    """Reporting the progress of the deletes failed too, which left most of the copy behind."""
+def test_a_failed_import_deletes_a_large_copy_even_if_the_terminal_has_closed(move, monkeypatch):
+    """Printing the progress of the deletes fails too, which must not stop the cleanup."""
     move.make("/app")
     for first in range(0, 3_000, 500):
         txn = move.source.transaction()
@@ -247,8 +250,8 @@ def test_a_large_copy_is_deleted_after_the_terminal_has_closed(move, monkeypatch
     assert move.target.exists("/app") is None
 
 
-def test_a_shared_ancestor_is_no_part_of_the_copy(move, monkeypatch):
-    """The operator was told to delete it, with the other application's znodes."""
+def test_a_failed_import_does_not_report_a_shared_ancestor_as_left_over(move, monkeypatch):
+    """The operator would otherwise delete the ancestor, with the other application's znodes."""
     move.make("/app/one/a", version=3)
     move.subtree = "/app/one"
     interrupt(monkeypatch, lambda kind, _: kind == rq.MULTI and move.target.create("/app/two", b""))
@@ -259,8 +262,8 @@ def test_a_shared_ancestor_is_no_part_of_the_copy(move, monkeypatch):
     assert move.target.exists("/app/two")
 
 
-def test_the_session_outlives_long_passes_without_writes(move, monkeypatch):
-    """Searching a large tree for versions to raise took longer than the session timeout."""
+def test_an_import_keeps_its_session_alive_during_long_scans(move, monkeypatch):
+    """Searching a large tree for versions to raise can take longer than the session timeout."""
     for number in range(40):
         move.make(f"/app/n{number}")
     now_s, sent_s = [0], []

@@ -106,7 +106,7 @@ def test_a_failed_multi_changes_nothing(tmp_path):
     ids=["3.5", "digest", "list", "both"],
 )
 def test_closing_a_session_deletes_its_ephemerals(tmp_path, rest):
-    """Every layout of the closeSession transaction is understood."""
+    """The cases cover every layout of the closeSession transaction."""
     snapshot(tmp_path, 1, node("/e", zxid=1, owner=SESSION), sessions=[(SESSION, 4_000)])
     log(tmp_path, 2, (-11, rest))
 
@@ -129,7 +129,7 @@ def test_a_torn_last_record_is_reported_and_skipped(tmp_path, lost, padding):
     assert "incomplete last record" in notes[0]
 
 
-def test_no_damaged_byte_of_a_log_goes_unnoticed(tmp_path):
+def test_a_damaged_byte_before_the_last_log_record_raises_corruption_error(tmp_path):
     """A damaged length must not be taken for a torn tail, which would drop the records after it."""
     snapshot(tmp_path, 0)
     end = log(tmp_path, 1, create("/a")).stat().st_size
@@ -141,7 +141,7 @@ def test_no_damaged_byte_of_a_log_goes_unnoticed(tmp_path):
             read(tmp_path)
 
 
-def test_a_damaged_snapshot_is_replaced_by_an_older_one(tmp_path):
+def test_the_import_falls_back_to_an_older_snapshot_if_the_newest_is_damaged(tmp_path):
     """The log leads from the older snapshot to the same state, across a change of epoch."""
     snapshot(tmp_path, 0)
     log(tmp_path, EPOCH + 1, create("/a", b"value"))
@@ -156,7 +156,7 @@ def test_a_damaged_snapshot_is_replaced_by_an_older_one(tmp_path):
 
 
 def test_missing_transactions_are_refused(tmp_path):
-    """A missing log directory, a log that ends early and a gap are each named."""
+    """A missing log directory, a log that ends early and a gap each have their own error."""
     snapshot(tmp_path, 1, node("/a", zxid=3))
     with pytest.raises(StorageError, match="--log-dir"):
         read(tmp_path)
@@ -210,7 +210,9 @@ NEW_SESSION = (-10, INT.pack(4_000))
         (None, [with_digest(NEW_SESSION, *LOST)], "differs from the digest"),
     ],
 )
-def test_a_lost_end_of_an_epoch_is_refused(tmp_path, damaged_zxid, next_epoch, reason):
+def test_a_log_that_lacks_the_last_transactions_of_an_epoch_is_refused(
+    tmp_path, damaged_zxid, next_epoch, reason
+):
     """The zxids in the log show no gap, because the next epoch starts again at 1."""
     snapshot(tmp_path, 0)
     log(tmp_path, FIRST, with_digest(create("/a"), *AFTER_FIRST))
@@ -222,8 +224,10 @@ def test_a_lost_end_of_an_epoch_is_refused(tmp_path, damaged_zxid, next_epoch, r
         read(tmp_path)
 
 
-def test_a_digest_proves_that_a_damaged_snapshot_is_not_needed(tmp_path):
-    """A snapshot from the start of an epoch is otherwise unaccounted for."""
+def test_a_damaged_snapshot_is_skipped_if_a_later_digest_matches(tmp_path):
+    """Without the digest, a snapshot from the start of an epoch might hold transactions that the
+    log lacks.
+    """
     snapshot(tmp_path, 0)
     log(tmp_path, FIRST, create("/a"))
     snapshot(tmp_path, 2 * EPOCH).write_bytes(b"ZKSN")
@@ -234,23 +238,23 @@ def test_a_digest_proves_that_a_damaged_snapshot_is_not_needed(tmp_path):
 
 @pytest.mark.parametrize("as_hashed", ["/é", "/?"])
 def test_the_digest_matches_in_any_locale_of_zookeeper(tmp_path, as_hashed):
-    """In the C locale, Java hashes a question mark for each other character."""
+    """In the C locale, Java hashes a question mark for each non-ASCII character."""
     snapshot(tmp_path, 1, node("/é"))
     log(tmp_path, 2, with_digest(NEW_SESSION, node(""), node(as_hashed)))
 
     assert list(read(tmp_path)[0]) == ["/", "/é"]
 
 
-def test_data_that_looks_like_a_digest_is_not_one(tmp_path):
-    """Without a digest, these are the last 12 bytes of the record."""
+def test_data_at_the_end_of_a_record_is_not_mistaken_for_a_digest(tmp_path):
+    """The data and the version are the record's last 12 bytes, where a digest would be."""
     snapshot(tmp_path, 0)
     log(tmp_path, 1, set_data("/gone", struct.pack(">ii", 2, 0), 1))
 
     assert read(tmp_path)[1] == 1
 
 
-def test_a_snapshot_that_was_overtaken_needs_its_log(tmp_path):
-    """No znode in it shows the last transaction, but its digest does."""
+def test_a_snapshot_whose_digest_has_a_later_zxid_needs_the_log_up_to_that_zxid(tmp_path):
+    """No znode in the snapshot reflects the last transaction. Only the digest does."""
     path = snapshot(tmp_path, FIRST, *AFTER_FIRST)
     append_digest(path, FIRST + 1, *LOST)
     log(tmp_path, FIRST, create("/a"))

@@ -23,8 +23,8 @@ TEXT = json.dumps({"session": UNSIGNED})
 
 @pytest.mark.integration
 @pytest.mark.needs("kazoo")
-def test_an_id_beyond_int64_is_signed_on_request(tmp_path, target):
-    """A generated client could not decode any response that contained such an id."""
+def test_a_header_selects_signed_session_ids_in_http_responses(tmp_path, target):
+    """A generated client cannot decode a response that contains an id beyond int64."""
     sessions = [(it, 60_000) for it in (SESSION, NEGATIVE, NEGATIVE + 1)]
     short = node("/short", TEXT.encode(), owner=NEGATIVE)
     long = node("/long", TEXT.encode() * 10_000, owner=NEGATIVE)

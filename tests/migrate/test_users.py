@@ -54,8 +54,12 @@ def test_only_an_admin_overrides_acls_and_manages_users(tmp_path, target):
 
 
 @pytest.mark.integration
-def test_a_copy_creates_users_that_do_not_lock_principals_out(tmp_path, target, coord_cluster):
-    """A user with a password refuses the principal of the same name, unless it has opted in."""
+def test_imported_users_allow_kerberos_logins_if_a_keytab_is_configured(
+    tmp_path, target, coord_cluster
+):
+    """A user with a password rejects the Kerberos principal of the same name, unless it has opted
+    in.
+    """
     source = ["import", "zookeeper", coord_cluster.hosts, *target.flags, *jaas(tmp_path)]
     done = coord(*source, "--admin=root", f"--set=auth.keytab={tmp_path}/keytab")
     assert "passwords will work" in done.stderr
@@ -66,7 +70,7 @@ def test_a_copy_creates_users_that_do_not_lock_principals_out(tmp_path, target, 
     assert listing.count('"sasl":true') == listing.count('"kerberos":true') == 2
 
 
-def test_a_dry_run_lists_the_users_and_misses_those_in_acls(tmp_path, target):
+def test_a_dry_run_lists_the_users_and_warns_about_unknown_users_in_acls(tmp_path, target):
     acl = [Acl(ALL, "sasl", "ann"), Acl(ALL, "sasl", "bob")]
     command = [*files_import(tmp_path, target, app=acl), "--dry-run"]
 
@@ -80,7 +84,7 @@ def test_a_dry_run_lists_the_users_and_misses_those_in_acls(tmp_path, target):
 
 
 @pytest.mark.parametrize("flags", [[], ["--dry-run"]])
-def test_every_user_that_cannot_be_created_is_named(tmp_path, target, flags):
+def test_an_import_fails_and_lists_every_user_that_cannot_be_created(tmp_path, target, flags):
     users = jaas(tmp_path, f'"user_a:b"="s3cret" user_empty="" user_long="{"s3cret" * 200}"')
 
     refused = coord(*files_import(tmp_path, target), *users, *flags, code=1)
@@ -91,7 +95,7 @@ def test_every_user_that_cannot_be_created_is_named(tmp_path, target, flags):
     assert not target.directory.exists()
 
 
-def test_digest_acls_that_a_user_would_disable_are_named(tmp_path, target):
+def test_a_dry_run_warns_about_digest_acls_that_an_imported_user_would_disable(tmp_path, target):
     same = Acl(ALL, "digest", digest_id("ann", "s3cret"))
     command = files_import(
         tmp_path,
@@ -112,8 +116,12 @@ def test_digest_acls_that_a_user_would_disable_are_named(tmp_path, target):
 
 
 @pytest.mark.integration
-def test_an_export_names_the_znodes_that_a_digest_client_loses_in_zookeeper(tmp_path, target):
-    """What the client created as a user has only a sasl entry, which locked it out."""
+def test_an_export_warns_about_znodes_that_a_digest_client_cannot_use_in_zookeeper(
+    tmp_path, target
+):
+    """Znodes that the client created as a user have only a sasl entry, which its digest login does
+    not match in ZooKeeper.
+    """
     digest, user = Acl(ALL, "digest", digest_id("ann", "s3cret")), Acl(ALL, "sasl", "ann")
     acls = {"old": [digest], "both": [digest, user], "new": [user]}
     coord(*files_import(tmp_path, target, **acls, kafka=[Acl(ALL, "sasl", "root")]))
@@ -148,7 +156,9 @@ def test_options_that_would_have_no_effect_are_refused(tmp_path, target):
         ("ann@EXAMPLE.COM", ["--set=auth.kerberos_remove_realm=true"], []),
     ],
 )
-def test_a_user_who_matched_other_acls_in_zookeeper_is_named(tmp_path, target, name, warned, quiet):
+def test_a_dry_run_warns_about_a_user_who_matched_other_acls_in_zookeeper(
+    tmp_path, target, name, warned, quiet
+):
     users = jaas(tmp_path, f'"user_{name}"="s3cret"')
     command = [*files_import(tmp_path, target), *users, "--dry-run", "--json"]
 
@@ -158,8 +168,10 @@ def test_a_user_who_matched_other_acls_in_zookeeper_is_named(tmp_path, target, n
     assert json.loads(coord(*command, *quiet).stdout)["warnings"] == []
 
 
-def test_a_digest_acl_is_no_reason_to_admit_clients_without_a_login(tmp_path, target):
-    """Its clients may use SASL too. Only the translation knows which logins ZooKeeper took."""
+def test_a_digest_acl_causes_no_warning_about_auth_required(tmp_path, target):
+    """The clients may use SASL too. Only ZooKeeper's configuration shows which logins it
+    accepted.
+    """
     command = files_import(tmp_path, target, app=[Acl(ALL, "digest", digest_id("bob", "s3cret"))])
 
     done = coord(*command, *jaas(tmp_path), "--dry-run", "--json", "--set=auth.required=true")

@@ -123,8 +123,10 @@ def contents(directory):
 
 
 @pytest.mark.parametrize("compression", ["", "gz", "snappy"])
-def test_files_give_the_tree_that_zookeeper_served(zookeeper, target, compression):
-    """Every field of every znode is kept, and a connected client carries on in its session."""
+def test_an_import_of_zookeepers_files_gives_the_tree_that_zookeeper_served(
+    zookeeper, target, compression
+):
+    """Every field of every znode is kept, and a connected client keeps its session."""
     from kazoo.exceptions import QuotaExceededError
 
     zookeeper.start(compression)
@@ -180,8 +182,10 @@ def test_the_digest_of_a_real_log_is_checked(zookeeper, target):
     assert "differs from the digest" in coord(*command, *target.flags, code=74).stderr
 
 
-def test_follow_verify_and_the_way_back(zookeeper, target, tmp_path):
-    """Changes until the cutover arrive, differences are named, and ZooKeeper reads an export."""
+def test_import_with_follow_then_verify_then_export_back_to_zookeeper(zookeeper, target, tmp_path):
+    """The import includes all changes up to the cutover, and ``--verify`` lists later
+    differences.
+    """
     zookeeper.start()
     verify = ["import", "zookeeper", zookeeper.hosts, "--verify", "--hosts", target.client]
     with kazoo(zookeeper.hosts) as client:
@@ -251,7 +255,7 @@ def test_follow_verify_and_the_way_back(zookeeper, target, tmp_path):
 
 
 @pytest.mark.needs("javac", "curator-recipes.jar")
-def test_a_curator_leader_stays_leader(tmp_path):
+def test_a_curator_leader_keeps_its_leadership_during_a_migration(tmp_path):
     """Three coord servers replace three ZooKeeper servers; session, znode and watch survive."""
     ensemble, cluster = ZooKeeperEnsemble(tmp_path), Cluster(tmp_path)
     for number, address in ensemble.addresses.items():
@@ -298,8 +302,8 @@ def test_a_curator_leader_stays_leader(tmp_path):
         assert ask("resign")[0] == "second"
 
 
-def test_a_zookeeper_that_requires_sasl_is_explained(zookeeper, target):
-    """It refuses its superuser too, and the import said only that it had lost the connection."""
+def test_an_import_from_a_zookeeper_that_requires_sasl_fails_with_advice(zookeeper, target):
+    """ZooKeeper rejects even its superuser, which would otherwise look like a lost connection."""
     provider = {"authProvider.1": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"}
     zookeeper.start(sessionRequireClientSASLAuth="true", **provider)
 
