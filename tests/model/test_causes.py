@@ -1,4 +1,4 @@
-"""Causes decide the advice. Only the messages of releases that send no cause are parsed."""
+"""Advice depends on a fault's cause code. Messages are parsed only for releases that send none."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ WORDINGS = ["reworded", *RELEASED]
 
 
 @pytest.mark.parametrize(("text", "meaning"), RELEASED.items())
-def test_the_messages_of_released_servers_are_understood(text, meaning):
+def test_the_cause_is_parsed_from_the_messages_of_released_servers(text, meaning):
     cause, subject = meaning if isinstance(meaning, tuple) else (meaning, "")
 
     assert Fault.read(text) == Fault(text, cause, subject)

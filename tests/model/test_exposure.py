@@ -24,7 +24,7 @@ def test_only_the_added_permissions_are_reported():
 
 
 @given(ACLS, ACLS)
-def test_something_is_reported_exactly_when_a_client_gains_a_permission(acl, than):
+def test_newly_granted_is_non_empty_exactly_when_a_client_gains_a_permission(acl, than):
     gains = any(
         permits(acl, 1 << bit, who) and not permits(than, 1 << bit, who)
         for bit in range(5)

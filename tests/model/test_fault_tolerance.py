@@ -1,4 +1,4 @@
-"""What a membership change does to the failures a cluster survives."""
+"""How a membership change affects the number of failures that a cluster survives."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ def test_survivable_failures(voters: int, survives: int) -> None:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from([True, False, None])), max_size=9))
-def test_majority_rule(flags: list[tuple[bool, bool | None]]) -> None:
-    """Whatever is up or down, failures are survived as long as a majority is up."""
+def test_survives_is_non_negative_exactly_when_a_majority_of_voters_is_up(
+    flags: list[tuple[bool, bool | None]],
+) -> None:
     seats = [Seat(k, voter, up) for k, (voter, up) in enumerate(flags, 1)]
     found = ft.strength(seats)
     standing = sum(seat.voter and seat.up is not False for seat in seats)
@@ -30,8 +31,7 @@ def test_majority_rule(flags: list[tuple[bool, bool | None]]) -> None:
     assert (found.survives >= 0) == (2 * standing > found.voters)
 
 
-def test_learners_do_not_count() -> None:
-    """Adding a member changes nothing until it is promoted, and the remark says so."""
+def test_adding_a_learner_does_not_change_the_fault_tolerance() -> None:
     effect = ft.added(_voters(3), 4)
 
     assert effect.after.voters == effect.before.voters == 3
@@ -40,8 +40,7 @@ def test_learners_do_not_count() -> None:
     assert not effect.fatal
 
 
-def test_even_number_of_voters_is_remarked() -> None:
-    """A fourth voter costs and brings nothing: say so."""
+def test_promoting_a_fourth_voter_warns_that_it_adds_no_fault_tolerance() -> None:
     seats = [*_voters(3), Seat(4, voter=False, up=True)]
     effect = ft.promoted(seats, 4)
 
@@ -49,8 +48,7 @@ def test_even_number_of_voters_is_remarked() -> None:
     assert "4 voters survive no more failures than 3: add one more" in effect.remarks
 
 
-def test_removing_a_voter_too_many_is_fatal() -> None:
-    """With one of three down, removing another one that is up leaves no majority."""
+def test_removing_a_live_voter_is_fatal_if_one_of_three_is_down() -> None:
     effect = ft.removed(_voters(3, down=1), 3)
 
     assert effect.after.survives < 0
@@ -58,8 +56,7 @@ def test_removing_a_voter_too_many_is_fatal() -> None:
     assert any("would stop" in remark for remark in effect.remarks)
 
 
-def test_removing_the_dead_member_helps() -> None:
-    """With one of three down, removing that one keeps the cluster serving, without reserve."""
+def test_removing_the_voter_that_is_down_is_not_fatal() -> None:
     effect = ft.removed(_voters(3, down=1), 1)
 
     assert not effect.fatal
@@ -67,15 +64,13 @@ def test_removing_the_dead_member_helps() -> None:
     assert effect.after.survives == 0
 
 
-def test_removing_the_leader_says_who_takes_over() -> None:
-    """The remark prepares for the change of leader."""
+def test_removing_the_leader_adds_a_remark_that_it_is_the_leader() -> None:
     effect = ft.removed(_voters(3), 3)
 
     assert any("is the leader" in remark for remark in effect.remarks)
 
 
-def test_the_last_voter_stays() -> None:
-    """Removing the only voter is fatal."""
+def test_removing_the_only_voter_is_fatal() -> None:
     effect = ft.removed(_voters(1), 1)
 
     assert effect.fatal
@@ -91,13 +86,13 @@ def test_the_last_voter_stays() -> None:
     ],
     ids=["voter", "learner", "down"],
 )
-def test_leadership_goes_to_a_voter_that_is_up(seat: Seat, fatal: bool) -> None:
-    """A transfer to a learner or a dead node is refused beforehand."""
+def test_a_leadership_transfer_is_fatal_unless_the_target_is_a_live_voter(
+    seat: Seat, fatal: bool
+) -> None:
     assert ft.transferred([*_voters(3), seat], 9).fatal is fatal
 
 
-def test_description_reads_as_a_sentence() -> None:
-    """What is printed names voters, majority and what is survived."""
+def test_describe_shows_the_voters_the_majority_and_the_survivable_failures() -> None:
     assert ft.strength(_voters(3)).describe() == (
         "3 voters, majority 2: survives 1 further failure"
     )

@@ -1,4 +1,4 @@
-"""Counting by range."""
+"""Histogram buckets and quantiles."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ import pytest
 from coord.model.histogram import Histogram, quantile
 
 
-def test_a_value_counts_at_the_first_bound_that_it_does_not_exceed() -> None:
-    """Bounds belong to the range below them."""
+def test_bucket_upper_bounds_are_inclusive() -> None:
     histogram = Histogram((1, 5, 10))
     for value in (0, 1, 2, 5, 10, 11, 1_000):
         histogram.observe(value)
@@ -26,6 +25,7 @@ def test_a_value_counts_at_the_first_bound_that_it_does_not_exceed() -> None:
         ([0, 0, 3], 0.5, 5),
     ],
 )
-def test_quantiles_are_bounds(counts: list[int], share: float, found: float | None) -> None:
-    """Of the share asked for."""
+def test_quantile_returns_a_bucket_bound(
+    counts: list[int], share: float, found: float | None
+) -> None:
     assert quantile((1, 5), counts, share) == found

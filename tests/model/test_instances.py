@@ -1,4 +1,4 @@
-"""Instance records: what is accepted, and that unsafe text never is."""
+"""Encoding and validation of the records of service instances."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def test_record_round_trip():
         (b"\xef\xbb\xbf" + record(), "10.0.0.1:80"),
     ],
 )
-def test_addresses_are_canonical(data, endpoint):
-    """A plain group member with an endpoint is a healthy instance."""
+def test_addresses_are_decoded_to_a_canonical_form(data, endpoint):
+    """Plain ``host:port`` data, as a group member may have, decodes as a healthy instance."""
     instance = decode_instance("web", "w", data)
     assert (instance.endpoint, instance.status, instance.weight) == (endpoint, "healthy", 1)
 
@@ -58,7 +58,7 @@ def test_unsafe_text_is_rejected_everywhere(text):
 
 
 def test_malformed_records_raise_only_bad_arguments():
-    """Views catch this one error, so another would stop them."""
+    """Service views catch only BadArgumentsError, so any other exception would stop them."""
     wrong = [None, [[]], {}, 1.5, -1, 10**30]
     fields = Instance(service="web", address="a", port=1).fields()
     addresses = ["0.0.0.0", "::", "10.1", "0x7f000001", "1.2.3.256", "a..b", "a:80", ""]
@@ -75,16 +75,16 @@ def test_malformed_records_raise_only_bad_arguments():
             decode_instance("web", "w", data)
 
 
-def test_failure_is_one_bounded_line():
-    """A check's output cannot break a terminal or make the record too large."""
+def test_the_failure_text_is_escaped_and_truncated():
+    """The output of a health check must not break a terminal or make the record too large."""
     instance = decode_instance("web", "w", record(failure="a\n\x1b\ud800" + "😀" * 900))
     assert instance.failure.startswith(r"a\n\x1b\ud800")
     assert decode_instance("web", "w", instance.encode()) == instance
     assert len(instance.failure) == 500
 
 
-def test_metadata():
-    """It is stored only if there is any, and the instance stays hashable."""
+def test_metadata_round_trips_and_is_omitted_if_empty():
+    """An instance with metadata stays hashable."""
     instance = Instance(service="web", address="a", port=1, meta={"url": "https://a/b", "v": "1"})
     assert {decode_instance("web", "a:1", instance.encode())} == {instance}
     assert b"meta" not in Instance(service="web", address="a", port=1).encode()
@@ -103,8 +103,8 @@ def test_metadata():
     ],
     ids=range(7),
 )
-def test_unsafe_metadata(meta):
-    """A writer is refused. A reader ignores it, as releases without metadata do."""
+def test_unsafe_metadata_is_rejected_on_write_and_ignored_on_read(meta):
+    """Releases without metadata ignore it too."""
     with pytest.raises(BadArgumentsError, match="metadata"):
         Instance(service="web", address="a", port=1, meta=meta)
     assert decode_instance("web", "w", record(meta=meta)).meta == {}

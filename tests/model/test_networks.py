@@ -26,8 +26,9 @@ from coord.model.networks import contains, ip_of, is_network, parse_network
         (":5", None),
     ],
 )
-def test_the_host_of_an_address(address: str, host: str | None) -> None:
-    """Names prove nothing."""
+def test_the_ip_identity_comes_from_a_literal_address_and_never_from_a_name(
+    address: str, host: str | None
+) -> None:
     assert ip_of(address.rpartition(":")[0]) == host
     assert identities_of_address(address) == (() if host is None else (("ip", host),))
 
@@ -40,7 +41,7 @@ def test_the_host_of_an_address(address: str, host: str | None) -> None:
         *("10.0.0.01", "10.0.0.٣", "10.0.0.1\n"),
     ],
 )
-def test_what_is_no_network(text: str) -> None:
+def test_is_network_rejects_malformed_text(text: str) -> None:
     """ZooKeeper's rule: an address, or an address and a number of bits."""
     assert not is_network(text)
     assert not contains(text, "10.0.0.1")
@@ -57,8 +58,7 @@ def test_what_is_no_network(text: str) -> None:
         ("::1", "0:0:0:0:0:0:0:1", "::2"),
     ],
 )
-def test_what_lies_in_a_network(network: str, inside: str, outside: str) -> None:
-    """Bits behind the prefix do not count."""
+def test_contains_compares_only_the_prefix_bits(network: str, inside: str, outside: str) -> None:
     assert is_network(network)
     assert contains(network, inside)
     assert not contains(network, outside)
@@ -89,5 +89,7 @@ _ADDRESSES = _DOTTED | st.lists(_GROUPS, max_size=10).map(":".join) | st.ip_addr
 @example("::ffff:1.2.3.4", "/120")
 @example("1:2:3:4:5:6:1.2.3.4", "")
 def test_networks_are_parsed_as_by_ipaddress(address, prefix):
-    """Apply uses the result, so it must not depend on the C library or on the release."""
+    """Replicas use the result to apply writes, so it must not depend on the C library or the
+    release.
+    """
     assert parse_network(address + prefix) == _by_ipaddress(address + prefix)

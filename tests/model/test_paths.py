@@ -43,21 +43,19 @@ def _is_forbidden(name: str) -> bool:
         ("/" + "/".join(["n" * 400] * (PATH_BYTES_MAX // 400 + 1)), "longer than"),
     ],
 )
-def test_a_broken_rule_is_named(path: str, reason: str) -> None:
-    """The message says which rule, so that the caller can mend the path."""
+def test_the_error_for_an_invalid_path_states_the_violated_rule(path: str, reason: str) -> None:
     with pytest.raises(BadArgumentsError, match=reason):
         check_path(path)
 
 
 @pytest.mark.parametrize("path", ["/", "/a", "/a/b", "/...", "/.a", "/a..", "/ü/名"])
-def test_what_is_allowed_passes_twice(path: str) -> None:
-    """Also the second time, when the answer is remembered."""
+def test_a_valid_path_passes_before_and_after_it_is_cached(path: str) -> None:
     check_path(path)
     check_path(path)
 
 
-def test_long_paths_are_not_remembered() -> None:
-    """Anybody can invent them, and each may take 16 KiB."""
+def test_long_paths_are_not_cached() -> None:
+    """Any client can send them, and each may take 16 KiB."""
     long = "/" + "/".join(["long"] * 500)
     check_path("/short")
     check_path(long)
@@ -65,8 +63,8 @@ def test_long_paths_are_not_remembered() -> None:
     assert long not in paths._valid_cache
 
 
-def test_a_sequential_create_may_name_only_the_parent() -> None:
-    """The suffix makes the last segment; otherwise the trailing slash is an error."""
+def test_a_trailing_slash_is_valid_only_for_a_sequential_create() -> None:
+    """The sequence suffix then forms the last segment."""
     check_path("/queue/", sequential=True)
 
     with pytest.raises(BadArgumentsError):
@@ -76,7 +74,6 @@ def test_a_sequential_create_may_name_only_the_parent() -> None:
 @pytest.mark.slow
 @given(st.lists(NAMES, min_size=1, max_size=5))
 def test_parent_and_name_undo_join(names: list[str]) -> None:
-    """A path is its parent and its name."""
     path = "/"
     for name in names:
         child = join(path, name)
@@ -86,8 +83,7 @@ def test_parent_and_name_undo_join(names: list[str]) -> None:
     check_path(path)
 
 
-def test_the_root_is_its_own_parent() -> None:
-    """And has no name."""
+def test_the_root_is_its_own_parent_and_has_an_empty_name() -> None:
     assert (parent_of("/"), name_of("/")) == ("/", "")
 
 

@@ -13,8 +13,7 @@ from coord.model.steps import to_end
 
 
 @given(st.lists(st.integers(0, 20)))
-def test_the_result_is_that_of_sorted(items):
-    """Also with duplicates, and with runs that are already in order."""
+def test_sorted_in_steps_gives_the_same_result_as_sorted(items):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sorting, "SORTED_AT_ONCE", 3)
         assert to_end(sorting.sorted_in_steps(items)) == sorted(items)

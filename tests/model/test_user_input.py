@@ -10,13 +10,12 @@ from coord.model.user_input import decode_text, parse_duration_s, parse_size_byt
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
-def test_editors_give_the_same_text(encoding, ending):
-    """A byte order mark and CRLF do not change the result."""
+def test_decode_text_removes_a_byte_order_mark_and_normalizes_crlf(encoding, ending):
     assert decode_text(f"é {ending}b".encode(encoding), "file") == "é \nb"
 
 
-def test_other_encodings_are_named_with_their_line():
-    """Latin-1 cannot be told from other single-byte encodings, so it is refused."""
+def test_invalid_utf8_is_rejected_with_the_file_name_and_line():
+    """Latin-1 cannot be distinguished from other single-byte encodings, so it is not guessed."""
     with pytest.raises(ConfigError, match=r"a\.txt is not valid UTF-8 \(line 2\)"):
         decode_text("a\né".encode("latin-1"), "a.txt")
 
@@ -31,8 +30,7 @@ def test_durations(raw, seconds):
 
 
 @pytest.mark.parametrize("raw", ["", "s", "-1", "nan", "inf", "1,5s", "5x", "1m30", True, None])
-def test_invalid_durations(raw):
-    """The message shows the accepted forms."""
+def test_an_invalid_duration_is_rejected_with_an_example(raw):
     with pytest.raises(ValueError, match="500ms"):
         parse_duration_s(raw)
 
@@ -49,8 +47,8 @@ def test_sizes(raw, size):
 @pytest.mark.parametrize(
     ("raw", "cause"), [("1G", "1GiB .* or 1GB"), ("1,5GB", "not a size"), (True, "not a size")]
 )
-def test_invalid_sizes(raw, cause):
-    """Programs disagree on what 1G is, so it is refused."""
+def test_ambiguous_and_malformed_sizes_are_rejected(raw, cause):
+    """Programs disagree on whether 1G is decimal or binary."""
     with pytest.raises(ValueError, match=cause):
         parse_size_bytes(raw)
 

@@ -22,8 +22,8 @@ STATS = st.builds(Stat, INT64, INT64, INT64, INT64, INT32, INT32, INT32, OWNER, 
 
 
 @given(STATS)
-def test_a_stat_is_68_bytes_and_comes_back(stat: Stat) -> None:
-    """ZooKeeper's layout, on both wires and on disk."""
+def test_a_stat_packs_to_68_bytes_and_round_trips(stat: Stat) -> None:
+    """This is ZooKeeper's layout, which both protocols and the storage use."""
     packed = stat.pack()
 
     assert len(packed) == STAT_BYTES == 68
@@ -33,7 +33,9 @@ def test_a_stat_is_68_bytes_and_comes_back(stat: Stat) -> None:
 
 
 @given(st.integers(0, 10_000), st.integers(0, 10_000))
-def test_the_sequence_counter_follows_from_the_clients_cversion(made: int, deleted: int) -> None:
+def test_children_created_is_derived_from_cversion_and_the_number_of_children(
+    made: int, deleted: int
+) -> None:
     """Cversion is 2 × creations − children, so creations need no field of their own."""
     deleted = min(made, deleted)
     left = made - deleted
@@ -42,8 +44,7 @@ def test_the_sequence_counter_follows_from_the_clients_cversion(made: int, delet
     assert stat.children_created == made
 
 
-def test_create_modes_know_their_kind() -> None:
-    """Seven modes, ZooKeeper's numbers."""
+def test_create_modes_have_zookeepers_numbers_and_properties() -> None:
     assert [mode.value for mode in CreateMode] == list(range(7))
     assert [mode for mode in CreateMode if mode.is_ephemeral] == [1, 3]
     assert [mode for mode in CreateMode if mode.is_sequential] == [2, 3, 6]
@@ -73,10 +74,10 @@ def test_create_modes_know_their_kind() -> None:
         ((), READ, (), False),
     ],
 )
-def test_permissions(
+def test_permits_needs_a_matching_entry_with_any_of_the_wanted_permissions(
     acl: tuple[Acl, ...], wanted: int, who: tuple[tuple[str, str], ...], allowed: bool
 ) -> None:
-    """Any entry that names the caller and holds any wanted permission; super bypasses."""
+    """The super identity bypasses the ACL."""
     others = tuple(Acl(31, "ip", f"192.0.2.{number}") for number in range(100))
 
     assert permits(acl, wanted, who) is allowed
@@ -85,8 +86,8 @@ def test_permissions(
 
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("entries", [1, 200])
-def test_a_packed_acl_decides_like_the_acl(entries: int) -> None:
-    """As a change carries it: empty is open; short ones are remembered, long ones are not."""
+def test_a_packed_acl_grants_the_same_permissions_as_the_unpacked_one(entries: int) -> None:
+    """Empty bytes mean the open ACL. Two sizes are tested because only short ACLs are cached."""
     acl = tuple(Acl(READ, "digest", f"user{n}:b") for n in range(entries))
     packed = msgpack.packb(acl)
 
@@ -98,15 +99,14 @@ def test_a_packed_acl_decides_like_the_acl(entries: int) -> None:
     assert permits_packed(b"", WRITE, ())
 
 
-def test_every_error_has_its_own_code_and_comes_back_from_it() -> None:
-    """The wire carries the code; the client raises the same class."""
+def test_from_code_returns_the_error_class_of_each_code() -> None:
     for code, cls in BY_CODE.items():
         assert cls.code == code
         assert isinstance(from_code(code, "why"), cls)
     assert type(from_code(-9_999, "new")) is CoordError
 
 
-def test_refusals_are_definite_and_losses_are_not() -> None:
+def test_request_errors_are_definite_and_lost_connections_and_timeouts_are_not() -> None:
     """``definite``: the operation certainly did not happen."""
     unclear = {errors.ResultUnknownError}
     for cls in BY_CODE.values():
@@ -117,8 +117,7 @@ def test_refusals_are_definite_and_losses_are_not() -> None:
     assert not errors.OperationTimeoutError("").definite
 
 
-def test_a_stamped_command_decodes_to_what_was_asked() -> None:
-    """Stamp first, then the packed command as the gateway made it."""
+def test_a_timestamped_command_decodes_to_its_times_and_request_fields() -> None:
     request = rq.Create("/a", b"data", OPEN, 1, 0)
     command = commands.encode_write(request, 7, 2, 9, 8, (("digest", "a:b"),))
     wall_ms, log_ms, fields = commands.decode(
@@ -130,8 +129,7 @@ def test_a_stamped_command_decodes_to_what_was_asked() -> None:
     assert fields[6:] == ["/a", b"data", [[31, "world", "anyone"]], 1, 0]
 
 
-def test_a_transaction_names_the_kind_of_each_operation() -> None:
-    """So that apply needs no guess."""
+def test_an_encoded_transaction_has_the_opcode_of_each_operation() -> None:
     multi = rq.Multi((rq.Check("/a", 1), rq.Guard("/lock", 5), rq.Delete("/b", -1)))
     fields = msgpack.unpackb(commands.encode_write(multi, 1, 1, 1, 0, None))
 
@@ -142,7 +140,7 @@ def test_a_transaction_names_the_kind_of_each_operation() -> None:
 @pytest.mark.parametrize(
     "payload", [b"", b"short", bytes(16), bytes(16) + b"\xc1", bytes(16) + b"\x01x"]
 )
-def test_a_committed_entry_that_does_not_decode_is_damage(payload: bytes) -> None:
-    """Never a result, never skipped."""
+def test_an_undecodable_command_raises_corruption_error(payload: bytes) -> None:
+    """A committed entry must never be skipped, or turned into an error result."""
     with pytest.raises(CorruptionError):
         commands.decode(payload)
