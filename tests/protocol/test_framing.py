@@ -1,4 +1,4 @@
-"""The splitter: whatever the pieces, the same payloads; and bounded."""
+"""``FrameSplitter`` reassembles frames from pieces of any size, up to a length limit."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from coord.protocol.framing import LENGTH, FrameSplitter, frame
 
 
 @given(st.lists(st.binary(max_size=300), max_size=12), st.data())
-def test_pieces_do_not_matter(payloads: list[bytes], data: st.DataObject) -> None:
-    """Any splitting of a stream of frames gives back the payloads, in order."""
+def test_the_payloads_do_not_depend_on_how_the_stream_is_split(
+    payloads: list[bytes], data: st.DataObject
+) -> None:
     stream = b"".join(map(frame, payloads))
     splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=10)))
     splitter = FrameSplitter()
@@ -22,8 +23,7 @@ def test_pieces_do_not_matter(payloads: list[bytes], data: st.DataObject) -> Non
     assert found == payloads
 
 
-def test_byte_by_byte() -> None:
-    """A frame that arrives one byte at a time comes out with its last byte, not before."""
+def test_a_frame_fed_byte_by_byte_is_returned_with_its_last_byte() -> None:
     splitter = FrameSplitter()
     stream = frame(b"abc") + frame(b"")
     outputs = [splitter.feed(stream[at : at + 1]) for at in range(len(stream))]
@@ -32,16 +32,14 @@ def test_byte_by_byte() -> None:
     assert outputs[10] == [b""]
 
 
-def test_too_long_is_refused_at_the_length() -> None:
-    """A length above the maximum is refused before any of the frame's bytes are kept."""
+def test_an_oversized_frame_is_rejected_from_its_length_prefix_alone() -> None:
     splitter = FrameSplitter(frame_bytes_max=10)
     assert splitter.feed(frame(b"0123456789")) == [b"0123456789"]
     with pytest.raises(ProtocolError, match="11 bytes"):
         splitter.feed(LENGTH.pack(11))
 
 
-def test_a_trickled_large_frame_is_copied_once() -> None:
-    """While a frame is incomplete, more bytes are only appended, never split again."""
+def test_a_large_frame_fed_in_pieces_is_returned_only_when_complete() -> None:
     splitter = FrameSplitter()
     stream = frame(bytes(100_000))
     splitter.feed(stream[:4])

@@ -1,4 +1,4 @@
-"""First bytes of the client port."""
+"""Detecting the protocol from the first bytes on the client port."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 from coord.protocol.sniff import FOUR_LETTER_WORDS, HELLO, VERSION, Front, sniff
 
 
-def test_hello_is_the_documented_one() -> None:
-    """The native hello is 89 43 4F 52 44 0D 0A, and the version this build speaks is 1."""
+def test_the_native_hello_and_version_have_the_documented_values() -> None:
     assert HELLO.hex() == "89434f52440d0a"
     assert VERSION == 1
 
@@ -38,8 +37,7 @@ def test_hello_is_the_documented_one() -> None:
         (b"\xff", Front.UNKNOWN),
     ],
 )
-def test_verdict(head: bytes, front: Front) -> None:
-    """Each protocol is told by its first bytes; everything else is closed."""
+def test_the_protocol_is_detected_from_the_first_bytes(head: bytes, front: Front) -> None:
     assert sniff(head) is front
 
 
@@ -50,8 +48,7 @@ def test_verdict(head: bytes, front: Front) -> None:
         st.binary(max_size=4).map(HELLO.__add__),
     )
 )
-def test_a_verdict_is_final(stream: bytes) -> None:
-    """More bytes never change a verdict, so that asking early and often is safe."""
+def test_more_bytes_never_change_the_detected_protocol(stream: bytes) -> None:
     verdicts = [sniff(stream[:size]) for size in range(len(stream) + 1)]
     decided = [verdict for verdict in verdicts if verdict is not Front.UNDECIDED]
     assert len(set(decided)) <= 1
@@ -59,6 +56,6 @@ def test_a_verdict_is_final(stream: bytes) -> None:
 
 
 @given(st.binary(min_size=7, max_size=12))
-def test_seven_bytes_decide(stream: bytes) -> None:
-    """No connection is undecided once as many bytes as the hello has are there."""
+def test_seven_bytes_are_always_enough_to_detect_the_protocol(stream: bytes) -> None:
+    """The native hello has seven bytes."""
     assert sniff(stream) is not Front.UNDECIDED

@@ -1,4 +1,4 @@
-"""The native codec: what it decodes and answers; neither pieces nor garbage matter."""
+"""The native codec: requests, replies and pushes, also with split or malformed input."""
 
 from __future__ import annotations
 
@@ -62,7 +62,9 @@ def comparable(decoded: list[Decoded]) -> list[tuple[Any, ...]]:
 
 
 def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
-    """What a new codec makes of ``stream`` split there; and whether it closed the connection."""
+    """Feed ``stream`` in pieces to a new codec. Return the items, and whether
+    ProtocolError arose.
+    """
     codec = NativeCodec()
     found: list[Decoded] = []
     for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
@@ -78,8 +80,7 @@ def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
 
 @pytest.mark.slow
 @given(st.lists(writes | others, max_size=8))
-def test_round_trip(chosen: list[rq.Request]) -> None:
-    """Whatever a client encodes is what the server decodes, with its numbers."""
+def test_requests_and_their_sequence_numbers_round_trip(chosen: list[rq.Request]) -> None:
     stream, expected = OPENING, []
     for xid, request in enumerate(chosen, 1):
         sequenced = isinstance(request, rq.Write | rq.Close)
@@ -91,8 +92,8 @@ def test_round_trip(chosen: list[rq.Request]) -> None:
 
 @pytest.mark.slow
 @given(writes | others)
-def test_the_short_way_is_the_long_way(request: rq.Request) -> None:
-    """Get and Set decoded in place are what the tables decode: first, second and third time."""
+def test_the_fast_path_for_get_and_set_decodes_like_decode_request(request: rq.Request) -> None:
+    """Each request is sent three times, because the fast path applies to paths seen before."""
     sequenced = isinstance(request, rq.Write | rq.Close)
     codec = greeted()
     for xid in (1, 2, 3):
@@ -124,8 +125,7 @@ def test_the_short_way_is_the_long_way(request: rq.Request) -> None:
         [4, ["/known"], False, 0],
     ],
 )
-def test_the_short_way_checks_what_the_long_way_checks(fields: list[Any]) -> None:
-    """A path seen before does not let a malformed Get or Set through."""
+def test_the_fast_path_rejects_a_malformed_get_or_set_of_a_cached_path(fields: list[Any]) -> None:
     codec = greeted()
     codec.feed(packed(1, rq.GET, "/known", False, 0))
     ((xid, error, seq, acked),) = codec.feed(packed(2, *fields))
@@ -133,8 +133,7 @@ def test_the_short_way_checks_what_the_long_way_checks(fields: list[Any]) -> Non
     assert (xid, seq, acked) == (2, 0, 0)
 
 
-def test_an_error_does_not_stop_the_pipeline() -> None:
-    """A malformed request is answered in its place; those around it are served."""
+def test_a_malformed_request_does_not_affect_the_requests_around_it() -> None:
     stream = packed(1, rq.GET, "/a") + packed(2, rq.GET, "a") + packed(3, rq.GET, "/b")
     first, second, third = greeted().feed(stream)
     assert first[1] == rq.Get("/a", False, 0)
@@ -142,7 +141,7 @@ def test_an_error_does_not_stop_the_pipeline() -> None:
     assert third[1] == rq.Get("/b", False, 0)
 
 
-# --- what closes the connection -------------------------------------------------------------------
+# --- errors that close the connection -------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -153,8 +152,7 @@ def test_an_error_does_not_stop_the_pipeline() -> None:
         OPENING[:3] + b"x",
     ],
 )
-def test_bad_hello(stream: bytes) -> None:
-    """A connection that does not open with the hello of a known version is closed."""
+def test_an_invalid_hello_or_unknown_version_raises_protocol_error(stream: bytes) -> None:
     with pytest.raises(ProtocolError):
         NativeCodec().feed(stream)
     assert fed(stream, list(range(1, len(stream))))[1]
@@ -191,8 +189,7 @@ def test_bad_hello(stream: bytes) -> None:
         frame(b"\x93\x02\x0b\x82\x01\x01\x02\x02"),
     ],
 )
-def test_broken_framing(broken: bytes) -> None:
-    """What leaves no trust in the following bytes raises ProtocolError, whole or in pieces."""
+def test_a_malformed_frame_raises_protocol_error_whole_or_in_pieces(broken: bytes) -> None:
     stream = OPENING + packed(1, rq.PING) + broken
     with pytest.raises(ProtocolError):
         NativeCodec().feed(stream)
@@ -201,22 +198,20 @@ def test_broken_framing(broken: bytes) -> None:
     assert [item[0] for item in found] == [1]
 
 
-def test_an_oversized_length_is_refused_before_its_bytes_come() -> None:
-    """Four bytes are enough to refuse; nothing is kept for a frame that may never be read."""
+def test_an_oversized_frame_is_rejected_from_its_length_prefix_alone() -> None:
     codec = greeted()
     with pytest.raises(ProtocolError, match="bytes exceeds the limit"):
         codec.feed(LENGTH.pack(FRAME_BYTES_MAX + 1))
 
 
-def test_a_claimed_giant_array_is_refused_unallocated() -> None:
-    """Nested arrays that each claim a million items are refused at the first claim."""
+def test_nested_arrays_that_declare_a_million_items_each_are_rejected() -> None:
+    """The decoder must not allocate memory for the declared items."""
     claims = b"\xdd\x00\x0f\xff\xff" * 900 + bytes(200_000)
     with pytest.raises(ProtocolError, match="not msgpack"):
         greeted().feed(frame(claims))
 
 
-def test_the_largest_frame_is_read() -> None:
-    """A transaction that fills the frame limit is decoded (and refused for its size)."""
+def test_a_too_large_transaction_within_the_frame_limit_gives_too_large_error() -> None:
     operations = [[rq.SET, "/a", bytes(50_000)]] * 26
     payload = msgpack.packb([1, rq.MULTI, 1, 0, operations])
     assert len(payload) <= FRAME_BYTES_MAX
@@ -224,13 +219,14 @@ def test_the_largest_frame_is_read() -> None:
     assert isinstance(error, TooLargeError)
 
 
-# --- pieces and garbage ---------------------------------------------------------------------------
+# --- split and random input -----------------------------------------------------------------------
 
 
 @pytest.mark.slow
 @given(st.lists(near_requests, min_size=1, max_size=6), st.data())
-def test_pieces_do_not_matter(bodies: list[list[Any]], data: st.DataObject) -> None:
-    """Requests, good and bad, are the same however the network splits their bytes."""
+def test_decoding_does_not_depend_on_how_the_stream_is_split(
+    bodies: list[list[Any]], data: st.DataObject
+) -> None:
     stream = OPENING + b"".join(packed(xid, *body) for xid, body in enumerate(bodies, 1))
     splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
     whole = fed(stream, [])
@@ -245,9 +241,8 @@ def test_pieces_do_not_matter(bodies: list[list[Any]], data: st.DataObject) -> N
 @settings(max_examples=400)
 @given(st.lists(near_requests, max_size=4))
 @example([[5, 1, 0, "/a", b"", -1, 7]])
-def test_arguments_of_any_kind(bodies: list[list[Any]]) -> None:
-    """Any arguments give requests or errors to answer, never another exception: none foreseen by
-    nobody either."""
+def test_arbitrary_arguments_give_a_request_or_a_request_error(bodies: list[list[Any]]) -> None:
+    """An error with a ``__cause__`` would be an unexpected exception that the decoder wrapped."""
     stream = b"".join(packed(xid, *body) for xid, body in enumerate(bodies, 1))
     with usual_stack():
         decoded = greeted().feed(stream)
@@ -261,8 +256,7 @@ def test_arguments_of_any_kind(bodies: list[list[Any]]) -> None:
 @pytest.mark.slow
 @settings(max_examples=400)
 @given(st.binary(max_size=200), st.booleans())
-def test_random_bytes(noise: bytes, hello: bool) -> None:
-    """Random bytes give requests, errors to answer or ProtocolError, never another exception."""
+def test_random_bytes_raise_nothing_but_protocol_error(noise: bytes, hello: bool) -> None:
     codec = greeted() if hello else NativeCodec()
     try:
         decoded = codec.feed(noise)
@@ -277,8 +271,9 @@ def test_random_bytes(noise: bytes, hello: bool) -> None:
     st.lists(writes | others, min_size=1, max_size=4),
     st.lists(st.tuples(st.integers(0, 10**6), st.integers(0, 255)), min_size=1, max_size=4),
 )
-def test_mutated_frames(chosen: list[rq.Request], mutations: list[tuple[int, int]]) -> None:
-    """A valid stream with some bytes changed does no more than random bytes do, split or whole."""
+def test_mutated_frames_decode_consistently_and_raise_nothing_but_protocol_error(
+    chosen: list[rq.Request], mutations: list[tuple[int, int]]
+) -> None:
     stream = bytearray(OPENING)
     for xid, request in enumerate(chosen, 1):
         seq = xid if isinstance(request, rq.Write | rq.Close) else 0
@@ -293,8 +288,7 @@ def test_mutated_frames(chosen: list[rq.Request], mutations: list[tuple[int, int
 
 
 @given(st.binary(max_size=60))
-def test_the_client_survives_any_server(noise: bytes) -> None:
-    """A client takes any frame as a message or a ProtocolError."""
+def test_the_client_codec_raises_nothing_but_protocol_error_for_random_frames(noise: bytes) -> None:
     try:
         messages = ClientCodec().feed(frame(noise) + noise)
     except ProtocolError:
@@ -306,27 +300,25 @@ def test_the_client_survives_any_server(noise: bytes) -> None:
 
 
 def received(*frames: bytes) -> list[Any]:
-    """What a client makes of them."""
+    """The messages that a client decodes from these frames."""
     return list(ClientCodec().feed(b"".join(frames)))
 
 
-def test_reply() -> None:
-    """A reply carries xid, revision and body; a long one too."""
+def test_short_and_long_replies_round_trip() -> None:
     assert received(
         NativeCodec.reply(3, 9, (STAT,)), NativeCodec.reply(4, 10, (bytes(5_000), STAT))
     ) == [Reply(3, 0, 9, (STAT,)), Reply(4, 0, 10, (bytes(5_000), STAT))]
 
 
 @pytest.mark.parametrize("size", [0, 1_000, 1_013, 1_014, 1_015, 1_016, 1_017, 1_018, 70_000])
-def test_frame_lengths(size: int) -> None:
-    """Lengths from the table and beyond it agree with the bytes that follow."""
+def test_the_length_prefix_of_a_reply_matches_its_payload(size: int) -> None:
+    """The sizes lie around the end of the table of precomputed prefixes."""
     encoded = NativeCodec.reply(1, 1, (bytes(size),))
     assert struct.unpack(">I", encoded[:4])[0] == len(encoded) - 4
     assert FrameSplitter().feed(encoded) == [encoded[4:]]
 
 
-def test_error_replies() -> None:
-    """An error travels as code and message and comes back as the same exception."""
+def test_an_error_reply_decodes_to_the_same_exception() -> None:
     first, second, third = received(
         NativeCodec.error(3, 9, BadVersionError("version is 4")),
         NativeCodec.error(4, 9, BadVersionError.code, "from the log"),
@@ -341,8 +333,8 @@ def test_error_replies() -> None:
 
 
 @pytest.mark.slow
-def test_a_reply_too_large_to_read_is_a_refusal() -> None:
-    """What a client would have to close the connection for is refused instead."""
+def test_a_reply_above_the_frame_limit_is_replaced_by_too_large_error() -> None:
+    """The client would otherwise have to close the connection."""
     (largest,) = received(NativeCodec.reply(1, 9, (bytes(REPLY_FRAME_BYTES_MAX - 10),)))
     assert largest.code == 0
     (refused,) = received(NativeCodec.reply(1, 9, (bytes(REPLY_FRAME_BYTES_MAX),)))
@@ -350,14 +342,13 @@ def test_a_reply_too_large_to_read_is_a_refusal() -> None:
     assert refused.revision == 9
 
 
-def test_zero_is_not_an_error() -> None:
-    """An error reply cannot be made with the code of success."""
+def test_an_error_reply_cannot_have_the_success_code_0() -> None:
     with pytest.raises(AssertionError):
         NativeCodec.error(1, 1, 0)
 
 
-def test_stream_push() -> None:
-    """Events with and without values; a CHILDREN event names the parent only."""
+def test_watch_events_round_trip_with_and_without_values() -> None:
+    """A CHILDREN event carries only the parent's path."""
     change = Change(ChangeKind.DATA, "/a/b", 7, STAT, b"new", STAT[::-1], b"old")
     birth = Change(ChangeKind.CREATED, "/a/c", 7, STAT, b"x", None, None)
     events = [
@@ -376,8 +367,8 @@ def test_stream_push() -> None:
 
 
 @pytest.mark.parametrize("with_values", [False, True])
-def test_the_acl_of_a_change_is_not_told(*, with_values: bool) -> None:
-    """It decides who hears of the change and stays on the server."""
+def test_the_acl_of_a_change_is_not_sent_to_the_client(*, with_values: bool) -> None:
+    """The server uses the ACL only to decide which watchers receive the change."""
     change = Change(ChangeKind.DATA, "/a/b", 7, STAT, b"new", STAT[::-1], b"old")
     frames = {
         NativeCodec.changes(
@@ -388,13 +379,11 @@ def test_the_acl_of_a_change_is_not_told(*, with_values: bool) -> None:
     assert len(frames) == 1
 
 
-def test_bookmark() -> None:
-    """A push without changes is complete: the stream has got that far."""
+def test_a_bookmark_decodes_as_a_complete_push_without_changes() -> None:
     assert received(NativeCodec.events(2**40, 9, 0, True)) == [StreamPush(2**40, 9, 0, True, ())]
 
 
-def test_other_pushes() -> None:
-    """One-shot events, notices and cancellations come back as they were sent."""
+def test_one_shot_events_notices_and_cancellations_round_trip() -> None:
     change = Change(ChangeKind.DELETED, "/a", 8, None, None, STAT, b"")
     assert received(
         NativeCodec.one_shot(WatchEvent(ChangeKind.DELETED, "/a", 8, change)),
@@ -408,8 +397,7 @@ def test_other_pushes() -> None:
     assert isinstance(CancelledPush(5, 8, CompactedError.code, "old").error(), CompactedError)
 
 
-def test_messages_may_grow_at_their_end() -> None:
-    """A client leaves alone what a newer server appends."""
+def test_the_client_ignores_fields_that_a_newer_server_appends() -> None:
     change = [3, "/a", None, None, None, None, "new"]
     assert received(
         packed(-1, 5, 7, 0, True, [change], "new"),
@@ -428,14 +416,13 @@ def test_messages_may_grow_at_their_end() -> None:
     "payload", [b"\xc1", b"\x80", b"\x92\x01\x00", b"\x93\x00\x00\x00", b"\x93\xfb\x00\x00",
                 b"\x93\xa1x\x00\x00", b"\x93\xff\x01\x02", b"\x96\xff\x01\x02\x00\xc3\x91\x91\x01"]
 )  # fmt: skip
-def test_broken_server(payload: bytes) -> None:
-    """A client does not guess at a frame that breaks the rules."""
+def test_the_client_raises_protocol_error_for_a_malformed_frame(payload: bytes) -> None:
     with pytest.raises(ProtocolError):
         ClientCodec().feed(frame(payload))
 
 
 def test_a_request_too_large_to_send_is_refused_locally() -> None:
-    """The client says TooLarge itself: sending would cost it the connection."""
+    """If the client sent the request, the server would close the connection."""
     operations = tuple(rq.Set("/a", bytes(1_000_000), -1) for _ in range(2))
     with pytest.raises(TooLargeError):
         encode_request(1, rq.Multi(operations), 1, 0)

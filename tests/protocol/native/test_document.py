@@ -1,4 +1,4 @@
-"""``docs/internals/protocol.md`` says what the code does."""
+"""``docs/internals/protocol.md`` matches the code."""
 
 from __future__ import annotations
 
@@ -43,13 +43,12 @@ DEFAULTS: Final[dict[str, Any]] = {
 }  # fmt: skip
 
 
-def test_generated_parts_are_in_step() -> None:
-    """Tables and dumps are what the code makes now; `python -m tests.protocol.document` renews."""
+def test_the_generated_tables_and_dumps_are_current() -> None:
+    """If this fails, run `python -m tests.protocol.document`."""
     assert rendered(TEXT) == TEXT
 
 
-def test_every_operation_is_described() -> None:
-    """The tables name the operations that the server knows, and no others."""
+def test_the_document_lists_exactly_the_servers_operations() -> None:
     assert set(ROWS) == {*WRITES, *OTHERS, *INSIDE_MULTI}
 
 
@@ -81,8 +80,7 @@ def test_arguments_are_as_described(op: int) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(EXAMPLES))
-def test_examples_are_understood(name: str) -> None:
-    """Each frame of the document is read by the side that it is meant for."""
+def test_each_example_frame_is_decoded_by_its_receiver(name: str) -> None:
     frame = EXAMPLES[name].frame
     if "op: " in EXAMPLES[name].labels[1]:
         ((_, request, _, _),) = NativeCodec().feed(OPENING + frame)
@@ -91,6 +89,5 @@ def test_examples_are_understood(name: str) -> None:
         assert len(ClientCodec().feed(frame)) == 1
 
 
-def test_the_hello_is_spelled_out() -> None:
-    """The document shows the opening bytes."""
+def test_the_document_shows_the_bytes_of_the_hello() -> None:
     assert f"    {OPENING.hex(' ')}\n" in TEXT

@@ -53,15 +53,15 @@ def decoded(payload, *, in_slices):
         [999, ACL],
     ],
 )
-def test_requests_and_refusals_are_equal(fields):
-    """The first fault decides the message."""
+def test_decoding_in_steps_gives_the_same_request_or_error_as_in_one_step(fields):
+    """If a request has several faults, the error is about the first."""
     payload = msgpack.packb([2, *fields])
 
     assert decoded(payload, in_slices=True) == decoded(payload, in_slices=False)
 
 
-def test_the_open_acl_stays_recognizable():
-    """Later steps test for it by identity. Compiled code has an OPEN object of its own."""
+def test_the_open_acl_decodes_to_the_shared_object():
+    """Later code compares it by identity. Compiled code has a separate OPEN object."""
     payload = msgpack.packb([2, MULTI, 1, 0, [[CREATE, "/a", bytes(100), [WORLD]]] * 1_000])
 
     operations = decoded(payload, in_slices=True)[1][1].operations
@@ -91,7 +91,6 @@ BROKEN = {
 
 @pytest.mark.parametrize("in_slices", [True, False])
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_broken_frame_closes_the_connection(name, in_slices):
-    """Whichever step finds the fault."""
+def test_a_malformed_long_frame_raises_protocol_error(name, in_slices):
     with pytest.raises(ProtocolError):
         decoded(BROKEN[name], in_slices=in_slices)

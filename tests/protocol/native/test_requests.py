@@ -1,4 +1,4 @@
-"""What a request may hold: one row per rule, valid and broken."""
+"""Decoding and validation of native requests, with valid and invalid cases for each rule."""
 
 from __future__ import annotations
 
@@ -71,8 +71,9 @@ def decode_write(op: int, *arguments: Any) -> rq.Request:
         (rq.CLOSE, [], rq.Close()),
     ],
 )
-def test_writes(op: int, arguments: list[Any], expected: rq.Request) -> None:
-    """A write decodes to its request, trailing arguments may be left out."""
+def test_valid_writes_decode_with_defaults_for_omitted_arguments(
+    op: int, arguments: list[Any], expected: rq.Request
+) -> None:
     decoded = decode_write(op, *arguments)
     assert decoded == expected
     assert type(decoded) is type(expected)
@@ -102,21 +103,21 @@ def test_writes(op: int, arguments: list[Any], expected: rq.Request) -> None:
         (rq.HISTORY, [{"path": "/a"}], rq.Admin(rq.HISTORY, {"path": "/a"})),
     ],
 )
-def test_others(op: int, arguments: list[Any], expected: rq.Request) -> None:
-    """Everything else decodes likewise."""
+def test_valid_requests_other_than_writes_decode(
+    op: int, arguments: list[Any], expected: rq.Request
+) -> None:
     decoded = decode(op, *arguments)
     assert decoded == expected
     assert type(decoded) is type(expected)
 
 
-def test_a_credential_is_not_printed() -> None:
-    """What a request looks like in a log or an error does not tell its secret."""
+def test_the_repr_of_an_auth_request_omits_the_credential() -> None:
     assert repr(rq.Auth("digest", b"alice:secret")) == "Auth(scheme='digest')"
 
 
 @pytest.mark.uncompiled
-def test_the_open_acl_is_the_shared_value() -> None:
-    """Nil and the spelled-out open ACL become OPEN itself, which permits() knows by identity."""
+def test_nil_and_an_explicit_open_acl_decode_to_the_shared_open_object() -> None:
+    """permits() recognizes OPEN by identity."""
     for acl in (None, [[31, "world", "anyone"]]):
         request = decode_write(rq.CREATE, "/a", b"", acl)
         assert isinstance(request, rq.Create)
@@ -184,8 +185,9 @@ def test_the_open_acl_is_the_shared_value() -> None:
         (rq.CLOSE, ["now"], BadArgumentsError),
     ],
 )
-def test_broken_writes(op: int, arguments: list[Any], error: type[RequestError]) -> None:
-    """A broken rule of a write is the error to answer, of the kind clients expect."""
+def test_an_invalid_write_raises_the_matching_request_error(
+    op: int, arguments: list[Any], error: type[RequestError]
+) -> None:
     with pytest.raises(error):
         decode_write(op, *arguments)
 
@@ -231,8 +233,9 @@ def test_broken_writes(op: int, arguments: list[Any], error: type[RequestError])
         (10_000, [], UnimplementedError),
     ],
 )
-def test_broken_others(op: int, arguments: list[Any], error: type[RequestError]) -> None:
-    """A broken rule of any other request, or an operation unknown here, likewise."""
+def test_an_invalid_or_unknown_non_write_raises_the_matching_request_error(
+    op: int, arguments: list[Any], error: type[RequestError]
+) -> None:
     with pytest.raises(error):
         decode(op, *arguments)
 
@@ -240,12 +243,12 @@ def test_broken_others(op: int, arguments: list[Any], error: type[RequestError])
 @pytest.mark.parametrize(
     "numbers", [[], [1], [0, 0], [1, 1], [1, -1], [True, 0], [2**63, 0], ["1", 0], [1.0, 0]]
 )
-def test_sequence_numbers(numbers: list[Any]) -> None:
-    """Seq is an integer from 1 and acked one below it."""
+def test_a_write_with_an_invalid_seq_or_acked_is_rejected(numbers: list[Any]) -> None:
+    """Both must be integers, with 0 <= acked < seq."""
     with pytest.raises(BadArgumentsError):
         decode_request([1, rq.DELETE, *numbers, *(["/a"] if len(numbers) == 2 else [])])
 
 
-def test_the_longest_sequential_name_leaves_room_for_its_suffix() -> None:
-    """A sequential name of 65,523 bytes is taken: sign and ten digits fill the longest path."""
+def test_the_longest_sequential_name_with_room_for_its_suffix_is_accepted() -> None:
+    """The suffix may need a sign and ten digits."""
     assert decode_write(rq.CREATE, "/" + "n" * (2**20 - 12), b"", None, 2)

@@ -1,4 +1,4 @@
-"""ZooKeeper's wire, stream and replies: golden bytes, pieces, garbage, tokens."""
+"""The ZooKeeper codec: handshakes, exact reply bytes, and split or malformed input."""
 
 from __future__ import annotations
 
@@ -54,7 +54,9 @@ def comparable(decoded: list[Decoded]) -> list[tuple[Any, ...]]:
 
 
 def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
-    """What a new codec makes of ``stream`` split there; and whether it closed the connection."""
+    """Feed ``stream`` in pieces to a new codec. Return the items, and whether
+    ProtocolError arose.
+    """
     codec = ZooKeeperCodec(4_096)
     found: list[Decoded] = []
     for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
@@ -68,8 +70,8 @@ def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
 # --- handshake ------------------------------------------------------------------------------------
 
 
-def test_handshake_with_flag() -> None:
-    """The 45-byte form of Java, C and kazoo; the reply carries the flag too."""
+def test_a_handshake_with_the_read_only_flag_gets_a_reply_with_the_flag() -> None:
+    """The Java and C clients and kazoo send this 45-byte form."""
     raw = bytes.fromhex(
         "0000002d 00000000 0000000000000007 00007530 0000000000000000 00000010"
         "00000000000000000000000000000000 00"
@@ -86,8 +88,8 @@ def test_handshake_with_flag() -> None:
     assert codec.reply(HANDSHAKE, 9, (5, secret, 1, 20_000, 0, {}))[-1] == 1
 
 
-def test_handshake_without_flag() -> None:
-    """The 44-byte form of Go and Node; the reply has 36 bytes."""
+def test_a_handshake_without_the_read_only_flag_gets_a_reply_without_it() -> None:
+    """The Go and Node clients send this 44-byte form."""
     codec = ZooKeeperCodec()
     raw = jute.handshake(77, b"p" * 16, 4_000, 12, read_only=None)
     assert raw[:4] == i32(44)
@@ -100,20 +102,22 @@ def test_handshake_without_flag() -> None:
 
 @pytest.mark.parametrize("password", [b"\0", b"", None, bytes(16)])
 def test_a_new_session_needs_no_password(password: bytes | None) -> None:
-    """One client, aiozk, sends one byte for a session it does not have yet."""
+    """The aiozk client sends a one-byte password for a new session."""
     ((_, connect, _, _),) = ZooKeeperCodec().feed(jute.handshake(0, password))
     assert connect == rq.Connect(0, b"", 10_000, 0, "zookeeper")
 
 
-def test_handshake_with_odd_numbers() -> None:
-    """A time-out of nothing is the least there is; nobody has seen a negative revision."""
+def test_negative_numbers_in_a_handshake_are_normalized() -> None:
+    """The session id becomes unsigned, the timeout 1 ms, and the last zxid 0."""
     ((_, connect, _, _),) = ZooKeeperCodec().feed(jute.handshake(-3, b"p" * 16, -5, -9))
     assert connect == rq.Connect(2**64 - 3, b"p" * 16, 1, 0, "zookeeper")
 
 
 @pytest.mark.parametrize("with_flag", [True, False])
-def test_an_invalid_session(with_flag: bool) -> None:
-    """Expired, or another's: time-out 0, id 0, a password of zeros. Anything else: no answer."""
+def test_an_expired_session_or_wrong_password_gets_a_handshake_reply_of_zeros(
+    with_flag: bool,
+) -> None:
+    """A handshake that fails with NotReadyError or LimitError gets no reply."""
     codec = ZooKeeperCodec()
     codec.feed(jute.handshake(5, bytes(16), read_only=False if with_flag else None))
     expected = frame(bytes(16) + buffer(bytes(16)) + (b"\0" if with_flag else b""))
@@ -134,8 +138,7 @@ def test_an_invalid_session(with_flag: bool) -> None:
         frame(bytes(24) + i32(-2) + bytes(16)),
     ],
 )
-def test_a_bad_handshake(raw: bytes) -> None:
-    """Closed: nothing is known of who is there."""
+def test_a_malformed_handshake_raises_protocol_error(raw: bytes) -> None:
     with pytest.raises(ProtocolError):
         ZooKeeperCodec().feed(raw)
     assert fed(raw, list(range(1, len(raw))))[1]
@@ -147,7 +150,7 @@ def test_a_bad_handshake(raw: bytes) -> None:
 def answered(
     operation: int, *fields: bytes, body: tuple[Any, ...], xid: int = 9
 ) -> tuple[Reader, rq.Request | CoordError]:
-    """(record of the reply to this request, what it was decoded to); its header is checked."""
+    """Return the reply's record and the decoded request, after checking the reply's header."""
     codec = greeted()
     ((token, item, seq, acked),) = codec.feed(jute.request(xid, operation, *fields))
     assert (seq, acked) == (0, 0)
@@ -193,18 +196,16 @@ def answered(
         (-11, b"", (), b""),
     ],
 )
-def test_golden_replies(
+def test_the_reply_to_each_operation_has_the_expected_bytes(
     operation: int, fields: bytes, body: tuple[Any, ...], record: bytes
 ) -> None:
-    """Every operation's reply, byte for byte, after a header that names the request."""
     for xid in (1, 2**31 - 1, -8):
         reader, item = answered(operation, fields, body=body, xid=xid)
         assert not isinstance(item, CoordError)
         assert reader.rest == record
 
 
-def test_a_reply_of_many_megabytes() -> None:
-    """A hundred thousand children come as one reply."""
+def test_100000_children_are_encoded_in_one_reply() -> None:
     names = [f"child-{number:06}" for number in range(100_000)]
     reader, _ = answered(12, text("/a"), flag(0), body=(names, STAT, False, 7))
     assert reader.vector(reader.text) == names
@@ -212,7 +213,7 @@ def test_a_reply_of_many_megabytes() -> None:
 
 
 def test_ping_and_auth_have_fixed_headers() -> None:
-    """A ping is answered as xid −2; an authentication with zxid 0, whether it fails or not."""
+    """A ping reply has xid −2. An auth reply has zxid 0, for success and for failure."""
     codec = greeted()
     stream = jute.request(-2, 11) + jute.request(-4, 100, i32(0), text("digest"), buffer(b"u:p"))
     ping, auth = codec.feed(stream)
@@ -222,8 +223,7 @@ def test_ping_and_auth_have_fixed_headers() -> None:
     assert codec.error(auth[0], ZXID, AuthFailedError("no")) == frame(i32(-4) + i64(0) + i32(-115))
 
 
-def test_errors_are_bare_headers() -> None:
-    """A refusal, as an error or as its number, is a header with ZooKeeper's number."""
+def test_an_error_reply_is_only_a_header_with_zookeepers_error_code() -> None:
     codec = greeted()
     ((token, _, _, _),) = codec.feed(jute.request(7, 5, text("/a"), buffer(b""), i32(0)))
     for error in (BadVersionError("3"), BadVersionError.code):
@@ -232,8 +232,8 @@ def test_errors_are_bare_headers() -> None:
     assert codec.error(token, ZXID, -999_999) == frame(i32(7) + i64(ZXID) + i32(-1))
 
 
-def test_what_ends_the_connection() -> None:
-    """A client's own code for a lost connection is said by losing it; so is a moved session."""
+def test_not_ready_and_session_moved_close_the_connection_without_a_reply() -> None:
+    """ConnectionLoss is a client-side code, so the server signals it by closing the connection."""
     codec = greeted()
     ((token, _, _, _),) = codec.feed(jute.request(7, 9, text("/")))
     for error in (NotReadyError("no leader"), NotReadyError.code, SessionMovedError("moved")):
@@ -245,8 +245,10 @@ def test_what_ends_the_connection() -> None:
 
 
 @pytest.mark.parametrize("kind", [1, 2, 3, 4])
-def test_golden_event(kind: int) -> None:
-    """Header of xid −1 with the causing zxid, then kind, state 3, path."""
+def test_a_watch_event_has_the_expected_bytes(kind: int) -> None:
+    """The header has xid −1 and the zxid of the change. The event type, state 3 and the path
+    follow.
+    """
     change = Change(kind, "/a/ü", ZXID, STAT, b"", None, None)
     event = WatchEvent(ChangeKind(kind), "/a/ü", ZXID, change)
     assert ZooKeeperCodec.one_shot(event) == frame(
@@ -254,8 +256,8 @@ def test_golden_event(kind: int) -> None:
     )
 
 
-def test_what_this_wire_does_not_have() -> None:
-    """Notices and streams are silent."""
+def test_notices_and_watch_streams_encode_to_nothing() -> None:
+    """ZooKeeper's protocol has no such messages."""
     codec = greeted()
     assert codec.is_zookeeper
     assert not NativeCodec.is_zookeeper
@@ -279,8 +281,8 @@ def result(kind: int, error: int = 0) -> bytes:
 DONE = i32(-1) + flag(1) + i32(-1)
 
 
-def test_multi_results() -> None:
-    """Each result under the header of its kind; create2, container and TTL have a Stat."""
+def test_a_multi_reply_has_a_header_and_result_for_each_operation() -> None:
+    """The results of create2, container and TTL creates include a Stat."""
     operations = [
         (1, jute.create_record("/a")),
         (15, jute.create_record("/b", flags=3)),
@@ -309,16 +311,15 @@ def test_multi_results() -> None:
     ])  # fmt: skip
 
 
-def test_an_empty_multi() -> None:
-    """Legal, and answered with nothing but the end."""
+def test_an_empty_multi_is_valid_and_its_reply_is_only_the_end_marker() -> None:
     for operation, empty in ((14, rq.Multi(())), (22, rq.MultiRead((), 1))):
         reader, item = answered(operation, jute.multi_record(), body=())
         assert item == empty
         assert reader.rest == DONE
 
 
-def test_a_failed_multi() -> None:
-    """No error outside; every result is an error: 0 before, its own, −2 behind."""
+def test_a_failed_multi_has_a_success_header_and_an_error_code_per_operation() -> None:
+    """Operations before the failed one get the code 0, and those after it get −2."""
     codec = greeted()
     record = jute.multi_record(*[(13, text("/a") + i32(0))] * 4)
     ((token, _, _, _),) = codec.feed(jute.request(6, 14, record))
@@ -332,8 +333,7 @@ def test_a_failed_multi() -> None:
     assert codec.error(token, ZXID, TransactionError("no")) != b""
 
 
-def test_multi_read_results() -> None:
-    """Reads answer each for itself, and arm nothing."""
+def test_a_multi_read_sets_no_watches_and_has_a_separate_result_per_read() -> None:
     record = jute.multi_record(
         (4, text("/a") + flag(1)), (8, text("/b") + flag(1)), (4, text("/c") + flag(0))
     )
@@ -369,8 +369,7 @@ def test_multi_read_results() -> None:
         frame(b""),
     ],
 )
-def test_broken_framing(broken: bytes) -> None:
-    """A length out of bounds, or no room for a header, closes the connection."""
+def test_a_frame_that_is_too_long_or_too_short_raises_protocol_error(broken: bytes) -> None:
     stream = jute.handshake() + jute.request(1, 11) + broken
     with pytest.raises(ProtocolError):
         ZooKeeperCodec(4_096).feed(stream)
@@ -379,8 +378,8 @@ def test_broken_framing(broken: bytes) -> None:
     assert [type(item[1]) for item in found] == [rq.Connect, rq.Ping]
 
 
-def test_the_largest_frame() -> None:
-    """As long as the limit and no longer; refused by its length, before its bytes come."""
+def test_a_frame_at_the_limit_is_accepted_and_a_longer_one_is_rejected() -> None:
+    """The length prefix alone is enough to reject it."""
     value = bytes(4_096 - 8 - 4 - 2 - 4 - 4)
     raw = jute.request(1, 5, text("/a"), buffer(value), i32(-1))
     assert raw[:4] == i32(4_096)
@@ -389,8 +388,7 @@ def test_the_largest_frame() -> None:
         greeted(4_095).feed(raw[:4])
 
 
-def test_many_frames_in_one_read() -> None:
-    """Requests are decoded in the order sent, short ones among them."""
+def test_many_frames_in_one_read_are_decoded_in_order() -> None:
     stream = b"".join(
         jute.request(xid, 4, text(f"/n{xid}"), flag(xid % 2)) + jute.request(-2, 11)
         for xid in range(100)
@@ -439,11 +437,10 @@ def stream_of(chosen: list[tuple[int, int, bytes, int]]) -> bytes:
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(ANY_REQUESTS, st.data())
-def test_pieces_do_not_matter(
+def test_decoding_does_not_depend_on_how_the_stream_is_split(
     chosen: list[tuple[int, int, bytes, int]], data: st.DataObject
 ) -> None:
-    """Requests, good and bad, are the same however the network splits their bytes; each names its
-    xid, and whatever it came to can be answered."""
+    """Every request, valid or not, keeps its xid for the reply."""
     stream = stream_of(chosen)
     splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
     whole, closed = fed(stream, [])
@@ -460,8 +457,9 @@ def test_pieces_do_not_matter(
 
 @settings(max_examples=300)
 @given(st.binary(max_size=300), st.booleans())
-def test_garbage(garbage: bytes, after_handshake: bool) -> None:
-    """Any bytes are requests, errors to answer or ProtocolError."""
+def test_random_bytes_raise_nothing_but_protocol_error(
+    garbage: bytes, after_handshake: bool
+) -> None:
     fed(jute.handshake() + garbage if after_handshake else garbage, [])
 
 
@@ -479,9 +477,10 @@ WHOLE = [
 
 
 @pytest.mark.parametrize("whole", WHOLE)
-def test_a_record_cut_short(whole: bytes) -> None:
-    """A record that ends too early, wherever, is refused with −5; the stream goes on. What lies
-    behind a whole record is ignored, as ZooKeeper ignores it."""
+def test_a_truncated_record_fails_only_its_request_and_extra_bytes_are_ignored(
+    whole: bytes,
+) -> None:
+    """ZooKeeper also ignores bytes after a complete record."""
     codec = greeted()
     ((_, expected, _, _),) = codec.feed(whole)
     assert not isinstance(expected, CoordError)
@@ -493,8 +492,9 @@ def test_a_record_cut_short(whole: bytes) -> None:
 
 
 @given(st.sampled_from(WHOLE), st.data())
-def test_flipped_bytes(whole: bytes, data: st.DataObject) -> None:
-    """Any byte of a record may be anything."""
+def test_a_record_with_changed_bytes_decodes_to_a_request_or_an_error(
+    whole: bytes, data: st.DataObject
+) -> None:
     raw = bytearray(whole)
     for _ in range(data.draw(st.integers(1, 4))):
         raw[data.draw(st.integers(12, len(raw) - 1))] = data.draw(st.integers(0, 255))

@@ -1,4 +1,7 @@
-"""ZooKeeper's requests: what each decodes to, and which error comes first."""
+"""Decoding of ZooKeeper's requests, and which error takes precedence.
+
+ProtocolError is ZooKeeper's MarshallingError (−5), and BadArgumentsError is −8.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def decoded(operation: int, *fields: bytes) -> Any:
     return item
 
 
-# --- what well-formed requests become -------------------------------------------------------------
+# --- well-formed requests -------------------------------------------------------------------------
 
 
 gets = st.builds(rq.Get, paths, st.booleans(), st.just(1))
@@ -83,8 +86,8 @@ requests = st.one_of(
 
 @pytest.mark.slow
 @given(requests)
-def test_round_trip(request: Any) -> None:
-    """What a client encodes correctly is what it asked for: the first and the second time."""
+def test_valid_requests_round_trip(request: Any) -> None:
+    """Each request is decoded twice, because its path may be cached the second time."""
     operation, record = encoded(request)
     for _ in range(2):
         found = decoded(operation, record)
@@ -94,8 +97,7 @@ def test_round_trip(request: Any) -> None:
 
 @pytest.mark.slow
 @given(requests)
-def test_the_short_way_is_the_long_way(request: Any) -> None:
-    """What is decoded in place is what the tables decode."""
+def test_the_fast_path_decodes_like_the_general_decoder(request: Any) -> None:
     operation, record = encoded(request)
     _, found = decode(5, operation, record, 0, len(record))
     assert decoded(operation, record) == found
@@ -115,10 +117,9 @@ PLAIN_PATHS = ["/", "/a", "/a/b c", "/.a", "/a-0000000001", "/" + "n" * 160, "/"
         (15, buffer(b"") + jute.acl(jute.OPEN) + i32(3), range(1, 512)),
     ],
 )
-def test_what_goes_the_short_way(
+def test_frequent_requests_with_plain_paths_take_the_fast_path(
     operation: int, fields: bytes, lengths: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The plain forms of the most frequent requests never reach the tables."""
     taken: list[int] = []
 
     def counted(*arguments: Any) -> Any:
@@ -134,8 +135,9 @@ def test_what_goes_the_short_way(
 
 
 @pytest.mark.uncompiled
-def test_paths_beyond_what_is_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The memory of plain paths is bounded, and makes no difference."""
+def test_the_path_cache_is_bounded_and_does_not_change_the_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(zookeeper, "_KNOWN_PATHS_MAX", 3)
     zookeeper._known_paths.clear()
     for number in (1, 2, 3, 4, 5, 1, 2):
@@ -155,15 +157,13 @@ def test_mode_of_each_opcode_and_flag(operation: int, modes: list[int], flags: i
     assert in_multi == rq.Multi((rq.Create("/a", b"", OPEN, flags, 0),))
 
 
-def test_old_forms() -> None:
-    """The first getChildren and setWatches ask what their successors ask."""
+def test_the_original_get_children_and_set_watches_opcodes_are_decoded() -> None:
     assert decoded(8, text("/a"), flag(1)) == rq.Children("/a", True, 1, "", 0, 0)
     lists = jute.texts(["/d"]) + jute.texts(["/e", "/f"]) + jute.texts([])
     assert decoded(101, i64(7), lists) == rq.SetWatches(7, ("/d",), ("/e", "/f"), (), (), ())
 
 
-def test_null_data_is_no_data() -> None:
-    """A null value is stored as an empty one."""
+def test_null_data_decodes_as_empty_bytes() -> None:
     assert decoded(1, jute.create_record("/a", None)) == rq.Create("/a", b"", OPEN, 0, 0)
     assert decoded(5, text("/a"), buffer(None), i32(-1)) == rq.Set("/a", b"", -1)
     record = jute.multi_record((5, text("/a") + buffer(None) + i32(-1)))
@@ -171,14 +171,14 @@ def test_null_data_is_no_data() -> None:
 
 
 @pytest.mark.parametrize("entries", [None, []])
-def test_no_acl(entries: list[Any] | None) -> None:
-    """A null or empty ACL is left to the tree, which refuses it after the path."""
+def test_a_null_or_empty_acl_decodes_as_an_empty_acl(entries: list[Any] | None) -> None:
+    """The tree rejects it later, after checking the path."""
     assert decoded(1, jute.create_record("/a", b"", 0, entries)).acl == ()
     assert decoded(7, text("/a"), jute.acl(entries), i32(-1)) == rq.SetAcl("/a", (), -1)
 
 
-def test_acl_as_it_came() -> None:
-    """Entries are not judged here: permissions and schemes of any kind, null as empty."""
+def test_acl_entries_are_decoded_without_validation() -> None:
+    """A null scheme or id becomes an empty string."""
     entries = [(0, "auth", ""), (-1, "nonsense", "x"), (31, None, None), (31, "world", "anyone")]
     assert decoded(1, jute.create_record("/a", b"", 0, entries)).acl == (
         Acl(0, "auth", ""), Acl(-1, "nonsense", "x"), Acl(31, "", ""), Acl(31, "world", "anyone"),
@@ -186,18 +186,15 @@ def test_acl_as_it_came() -> None:
 
 
 @pytest.mark.parametrize("prefix", [None, "", "/", " / "])
-def test_all_ephemerals(prefix: str | None) -> None:
-    """No prefix, a blank one and the root are the same."""
+def test_get_ephemerals_treats_a_null_blank_or_root_prefix_as_empty(prefix: str | None) -> None:
     assert decoded(103, text(prefix)) == rq.Ephemerals("")
 
 
-def test_prefixes_are_plain_strings() -> None:
-    """A prefix need not be a path."""
+def test_the_prefix_of_get_ephemerals_need_not_be_a_valid_path() -> None:
     assert decoded(103, text("/a//b")) == rq.Ephemerals("/a//b")
 
 
-def test_null_names_in_reconfig() -> None:
-    """Null means that nothing is asked for."""
+def test_null_strings_in_reconfig_decode_as_empty() -> None:
     assert decoded(16, text("server.1=x"), text(None), text(None), i64(-1)) == rq.Reconfig(
         "server.1=x", "", "", -1
     )
@@ -211,8 +208,8 @@ READS = [(3, rq.Exists), (4, rq.Get), (6, rq.GetAcl), (8, rq.Children), (104, rq
 
 @pytest.mark.parametrize(("operation", "kind"), READS)
 @pytest.mark.parametrize("path", ["a", "//", "/a/", "/a//b", "/.", "/a\x01", "/\ufffd", "/é" * 90])
-def test_reads_take_any_path(operation: int, kind: type[Any], path: str) -> None:
-    """There is no node at an invalid path: the tree says so, not the codec."""
+def test_reads_accept_invalid_paths(operation: int, kind: type[Any], path: str) -> None:
+    """The tree later reports that no znode exists at such a path."""
     found = decoded(operation, text(path), flag(0))
     assert type(found) is kind
     assert found.path == path
@@ -220,15 +217,17 @@ def test_reads_take_any_path(operation: int, kind: type[Any], path: str) -> None
 
 @pytest.mark.parametrize(("operation", "kind"), READS)
 def test_the_empty_path_reads_the_root(operation: int, kind: type[Any]) -> None:
-    """ZooKeeper knows its root by both names."""
+    """ZooKeeper stores its root under both "" and "/"."""
     found = decoded(operation, text(""), flag(0))
     assert type(found) is kind
     assert found.path == "/"
 
 
 @pytest.mark.parametrize(("operation", "kind"), READS)
-def test_bytes_that_are_no_text(operation: int, kind: type[Any]) -> None:
-    """They become U+FFFD, which no node's name has."""
+def test_invalid_utf8_in_a_read_path_becomes_the_replacement_character(
+    operation: int, kind: type[Any]
+) -> None:
+    """No znode's name contains U+FFFD."""
     found = decoded(operation, buffer(b"/a\xff"), flag(0))
     assert type(found) is kind
     assert found.path == "/a\ufffd"
@@ -236,41 +235,38 @@ def test_bytes_that_are_no_text(operation: int, kind: type[Any]) -> None:
 
 @pytest.mark.parametrize(("operation", "kind"), READS)
 @pytest.mark.parametrize("raw", [b"n" * 4_000, b"\xff" * 200, "é".encode() * 241])
-def test_long_names_are_looked_up(operation: int, kind: type[Any], raw: bytes) -> None:
+def test_reads_accept_long_names(operation: int, kind: type[Any], raw: bytes) -> None:
     """A name of any length has a key, so the tree decides whether it exists."""
     found = decoded(operation, buffer(b"/a/" + raw), flag(0))
     assert (type(found), found.path) == (kind, "/a/" + raw.decode(errors="replace"))
 
 
 @pytest.mark.parametrize("operation", [2, 3, 4, 6, 8, 12, 104])
-def test_null_paths(operation: int) -> None:
-    """A null path is −5 where ZooKeeper stumbles over it …"""
+def test_a_null_path_in_a_read_create_or_delete_is_a_protocol_error(operation: int) -> None:
+    """ZooKeeper does not validate these paths first, and replies with MarshallingError."""
     assert isinstance(decoded(operation, text(None), i32(0)), ProtocolError)
     assert isinstance(decoded(1, jute.create_record(None)), ProtocolError)
 
 
-def test_null_paths_that_are_checked() -> None:
-    """… and −8 where it checks paths first."""
+def test_a_null_path_is_bad_arguments_where_zookeeper_validates_arguments_first() -> None:
     assert isinstance(decoded(5, text(None), buffer(b""), i32(0)), BadArgumentsError)
     assert isinstance(decoded(7, text(None), jute.acl([]), i32(0)), BadArgumentsError)
     assert isinstance(decoded(1, jute.create_record(None, flags=9)), BadArgumentsError)
 
 
-def test_exists_refuses_nul() -> None:
-    """The one read that judges its path."""
+def test_exists_rejects_a_nul_in_the_path_but_get_does_not() -> None:
     assert isinstance(decoded(3, text("/a\0"), flag(0)), BadArgumentsError)
     assert decoded(4, text("/a\0"), flag(0)) == rq.Get("/a\0", False, 1)
 
 
 @pytest.mark.parametrize("path", ["", "a", "/a/", "//", "/a/..", "/\x7f", f"/{LONG_NAME}"])
-def test_writes_to_invalid_paths(path: str) -> None:
-    """Set and setACL check the whole path first."""
+def test_set_and_set_acl_reject_invalid_paths(path: str) -> None:
     assert isinstance(decoded(5, text(path), buffer(b""), i32(0)), BadArgumentsError)
     assert isinstance(decoded(7, text(path), jute.acl([]), i32(0)), BadArgumentsError)
 
 
-def test_delete_looks_for_a_parent_only() -> None:
-    """Without a slash, or with NUL: −8. Otherwise invalid: there is no such node."""
+def test_delete_rejects_only_paths_without_a_slash_or_with_a_nul() -> None:
+    """For other invalid paths, the tree reports that no such znode exists."""
     for path in ("", "a", "/a\0"):
         assert isinstance(decoded(2, text(path), i32(0)), BadArgumentsError)
     for path in ("a/b", "/a/", "//", "/", f"/{LONG_NAME}", f"/{LONG_NAME}/b"):
@@ -281,8 +277,7 @@ def test_delete_looks_for_a_parent_only() -> None:
 
 
 @pytest.mark.parametrize("path", ["", "a", "/a\0b"])
-def test_create_without_a_parent(path: str) -> None:
-    """No slash, or NUL: −8 at once."""
+def test_create_rejects_paths_without_a_slash_or_with_a_nul(path: str) -> None:
     assert isinstance(decoded(1, jute.create_record(path)), BadArgumentsError)
 
 
@@ -290,8 +285,10 @@ def test_create_without_a_parent(path: str) -> None:
     ("path", "parent"),
     [("/a/", "/a"), ("/a/..", "/a"), ("/.", ""), ("/a//b", "/a/"), ("a/b", "a"), ("/a/\x7f", "/a")],
 )
-def test_create_at_an_invalid_path(path: str, parent: str) -> None:
-    """The parent's errors come before −8: the tree gets a name that it refuses there."""
+def test_create_at_an_invalid_path_decodes_with_a_placeholder_name(path: str, parent: str) -> None:
+    """Errors about the parent come before BadArguments, so the tree rejects the
+    placeholder later.
+    """
     entries = [(1, "world", "anyone")]
     found = decoded(1, jute.create_record(path, b"data", 1, entries))
     assert isinstance(found, rq.Create)
@@ -300,8 +297,10 @@ def test_create_at_an_invalid_path(path: str, parent: str) -> None:
     assert found[1:] == (b"", (Acl(1, "world", "anyone"),), 0, 0)
 
 
-def test_create_with_a_name_that_cannot_be_stored() -> None:
-    """A character above U+FFFF is refused in the new name only, after the parent's errors."""
+def test_create_rejects_a_name_that_is_too_long_or_has_characters_above_uffff() -> None:
+    """Such a character is allowed in the parent's path. In the new name it gives a placeholder,
+    which the tree rejects after checking the parent.
+    """
     assert isinstance(decoded(1, jute.create_record(f"/{LONG_NAME}")), TooLargeError)
     assert decoded(1, jute.create_record("/a/report-\U0001f4c8")).path == f"/a/{rq.INVALID_NAME}"
     for path in ("/" + "n" * NAME_BYTES_MAX, "/\U0001f4c8/child"):
@@ -309,7 +308,7 @@ def test_create_with_a_name_that_cannot_be_stored() -> None:
 
 
 def test_a_long_multi_is_decoded_in_slices() -> None:
-    """Requests before and after it keep their order, also those that arrive meanwhile."""
+    """Requests before and after it keep their order, including those that arrive meanwhile."""
     multi = jute.request(2, 14, jute.multi_record(*[(13, text("/") + i32(-1))] * 5_000))
     first, last = (jute.request(xid, 4, text("/a"), flag(0)) for xid in (1, 3))
     whole, sliced = ZooKeeperCodec(), ZooKeeperCodec(in_slices=True)
@@ -338,7 +337,7 @@ MANY_PATHS = i32(5_000) + b"".join(text(f"/{number}") for number in range(5_000)
     ids=["create", "setACL", "setWatches"],
 )
 def test_long_vectors_are_decoded_in_slices(operation, record, missing):
-    """With the same result, also if the record is truncated."""
+    """The result is the same as in one step, even if the record is truncated."""
     request = jute.request(2, operation, record[: len(record) - missing])
     data = jute.handshake() + request + jute.request(3, 4, text("/a"), flag(0))
     sliced = ZooKeeperCodec(in_slices=True)
@@ -353,22 +352,19 @@ def test_long_vectors_are_decoded_in_slices(operation, record, missing):
 
 @pytest.mark.parametrize("flags", [-1, 7, 2**31 - 1])
 @pytest.mark.parametrize("operation", [1, 15, 19, 21])
-def test_unknown_flags(operation: int, flags: int) -> None:
-    """−8, whatever else is wrong."""
+def test_unknown_create_flags_give_bad_arguments(operation: int, flags: int) -> None:
     record = jute.create_record("", b"", flags, None, ttl_ms=0)
     assert isinstance(decoded(operation, record), BadArgumentsError)
 
 
 @pytest.mark.parametrize("ttl_ms", [1, TTL_MS_MAX])
-def test_times_to_live_at_their_bounds(ttl_ms: int) -> None:
-    """The shortest and the longest."""
+def test_the_shortest_and_longest_ttl_are_accepted(ttl_ms: int) -> None:
     record = jute.create_record("/a", b"", 5, ttl_ms=ttl_ms)
     assert decoded(21, record) == rq.Create("/a", b"", OPEN, 5, ttl_ms)
 
 
 @pytest.mark.parametrize("ttl_ms", [0, -1, TTL_MS_MAX + 1])
-def test_times_to_live_out_of_bounds(ttl_ms: int) -> None:
-    """−8."""
+def test_a_ttl_out_of_range_gives_bad_arguments(ttl_ms: int) -> None:
     record = jute.create_record("/a", b"", 5, ttl_ms=ttl_ms)
     assert isinstance(decoded(21, record), BadArgumentsError)
 
@@ -377,8 +373,9 @@ def test_times_to_live_out_of_bounds(ttl_ms: int) -> None:
     ("operation", "flags"),
     [(1, 5), (1, 6), (15, 5), (15, 6), (19, 5), (21, 0), (21, 4)],
 )
-def test_modes_of_another_operation(operation: int, flags: int) -> None:
-    """A time to live comes with its own operation alone."""
+def test_ttl_modes_and_the_create_ttl_opcode_are_valid_only_together(
+    operation: int, flags: int
+) -> None:
     record = jute.create_record("/a", b"", flags, ttl_ms=1_000)
     assert isinstance(decoded(operation, record), BadArgumentsError)
 
@@ -398,16 +395,17 @@ def test_modes_of_another_operation(operation: int, flags: int) -> None:
         ((13, text("//") + i32(0)), -8),
     ],
 )
-def test_refused_inside_a_multi(operation: tuple[int, bytes], code: int) -> None:
-    """A bad operation keeps its position: what fails before it wins."""
+def test_an_invalid_operation_in_a_multi_keeps_its_position(
+    operation: tuple[int, bytes], code: int
+) -> None:
+    """The failure of an earlier operation takes precedence."""
     found = decoded(14, jute.multi_record((2, text("/x") + i32(-1)), operation))
     first, second = found.operations
     assert first == rq.Delete("/x", -1)
     assert (type(second), second.code) == (rq.Refuse, code)
 
 
-def test_flags_decide_inside_a_multi() -> None:
-    """Whichever create it is; only a time to live needs its own."""
+def test_inside_a_multi_the_flags_set_the_create_mode_whatever_the_opcode() -> None:
     for kind in (1, 15, 19):
         for flags in range(5):
             record = jute.multi_record((kind, jute.create_record("/a", b"", flags)))
@@ -431,8 +429,9 @@ def test_flags_decide_inside_a_multi() -> None:
         (0, b""),
     ],
 )
-def test_what_spoils_a_multi(operation: tuple[int, bytes]) -> None:
-    """Reads among writes, unknown operations and null paths: −5 for the whole."""
+def test_an_unsupported_operation_or_null_path_fails_the_whole_multi(
+    operation: tuple[int, bytes],
+) -> None:
     record = jute.multi_record((2, text("/x") + i32(-1)), operation)
     assert isinstance(decoded(14, record), ProtocolError)
 
@@ -440,31 +439,31 @@ def test_what_spoils_a_multi(operation: tuple[int, bytes]) -> None:
 @pytest.mark.parametrize(
     "operation", [(2, text("/a") + i32(0)), (12, text("/a") + flag(0)), (4, text(None) + flag(0))]
 )
-def test_what_spoils_a_multi_read(operation: tuple[int, bytes]) -> None:
-    """Anything but get and the first getChildren: −5 for the whole."""
+def test_an_unsupported_operation_or_null_path_fails_the_whole_multi_read(
+    operation: tuple[int, bytes],
+) -> None:
+    """Only getData and the original getChildren are supported."""
     record = jute.multi_record((4, text("/x") + flag(0)), operation)
     assert isinstance(decoded(22, record), ProtocolError)
 
 
-def test_a_multi_without_end() -> None:
-    """−5."""
+def test_a_multi_without_its_end_marker_is_a_protocol_error() -> None:
     record = jute.multi_record((13, text("/") + i32(-1)))[:-9]
     assert isinstance(decoded(14, record), ProtocolError)
 
 
-# --- what is refused ------------------------------------------------------------------------------
+# --- rejected requests ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("operation", [0, 10, 13, 20, 23, 99, 108, 205, -1, -10, -12, 2**31 - 1])
 def test_unknown_operations_end_the_connection(operation: int) -> None:
-    """−6, then closed; check is known inside a multi alone."""
+    """The reply is Unimplemented (−6). The check operation (13) is valid only inside a multi."""
     found = decoded(operation, text("/a"), i32(0))
     assert isinstance(found, rq.HangUp)
     assert isinstance(found.error, UnimplementedError)
 
 
-def test_sasl() -> None:
-    """A null token counts as empty; a truncated one ends the connection with −115."""
+def test_a_null_sasl_token_is_empty_and_a_truncated_one_fails_authentication() -> None:
     assert decoded(102, buffer(b"token")) == rq.Sasl(b"token")
     assert decoded(102, buffer(None)) == rq.Sasl(b"")
     assert isinstance(decoded(102, i32(5)).error, AuthFailedError)
@@ -486,19 +485,19 @@ def test_sasl() -> None:
         (6, b""),
     ],
 )
-def test_undecodable_records(operation: int, record: bytes) -> None:
-    """Numbers that mean nothing, null where there is none, lengths beyond the frame: −5."""
+def test_invalid_modes_nulls_and_lengths_in_a_record_are_protocol_errors(
+    operation: int, record: bytes
+) -> None:
     assert isinstance(decoded(operation, record), ProtocolError)
 
 
 def test_a_negative_count_is_an_empty_vector() -> None:
-    """As in Java: the loop over it does not run."""
+    """In ZooKeeper, the loop over such a vector does not run."""
     found = decoded(105, i64(1) + i32(-7) + jute.texts([]) * 4)
     assert found == rq.SetWatches(1, (), (), (), (), ())
 
 
-def test_auth_without_a_scheme() -> None:
-    """A null scheme is one that nobody knows."""
+def test_a_null_auth_scheme_decodes_as_empty() -> None:
     assert decoded(100, i32(0), text(None), buffer(b"x")) == rq.Auth("", b"x")
 
 
@@ -510,15 +509,15 @@ def test_auth_without_a_scheme() -> None:
         (b"", ProtocolError),
     ],
 )
-def test_auth_without_a_credential(record: bytes, error: type) -> None:
-    """The connection ends."""
+def test_auth_with_a_null_or_truncated_credential_closes_the_connection(
+    record: bytes, error: type
+) -> None:
     found = decoded(100, record)
     assert isinstance(found, rq.HangUp)
     assert isinstance(found.error, error)
 
 
-def test_every_error_has_a_number_of_zookeepers() -> None:
-    """What the codec refuses by itself has the numbers that ZooKeeper's clients know."""
+def test_the_codecs_errors_map_to_zookeepers_error_codes() -> None:
     refused = [ProtocolError, BadArgumentsError, NoNodeError, TooLargeError, AuthFailedError]
     assert [error.zookeeper_code for error in refused] == [-5, -8, -101, -8, -115]
     assert all(issubclass(error, CoordError) for error in refused)

@@ -43,14 +43,12 @@ def test_both_sides_prove_the_password(user, password):
         (b"qop=auth", b"x=" + b"y" * 4_096, "longer than 4096 bytes"),
     ],
 )
-def test_refused_responses(old, new, reason):
-    """Replays, impersonation and security layers each get their own reason."""
+def test_an_invalid_response_is_rejected_with_a_specific_reason(old, new, reason):
     with pytest.raises(AuthFailedError, match=reason):
         sasl.parse_response(_exchange("bob", "secret")[1].replace(old, new), NONCE)
 
 
-def test_other_mechanisms():
-    """GSSAPI and PLAIN are recognized by their first token."""
+def test_gssapi_is_recognized_and_plain_is_rejected_by_the_first_token():
     assert sasl.is_gssapi(b"\x60\x82\x02")
     assert not sasl.is_gssapi(b"")
     with pytest.raises(AuthFailedError, match="unsupported SASL"):
@@ -58,8 +56,8 @@ def test_other_mechanisms():
 
 
 @pytest.mark.parametrize("record", [jute.buffer(b""), b"\0"])
-def test_a_refusal_carries_a_null_token(record):
-    """Without the field, the Java client looped on ConnectionLoss instead of failing."""
+def test_a_sasl_error_reply_includes_a_null_token(record):
+    """Without the field, the Java client would loop on ConnectionLoss instead of failing."""
     codec = ZooKeeperCodec()
     token = codec.feed(jute.handshake() + jute.request(5, 102, record))[1][0]
     expected = jute.frame(jute.i32(5) + jute.i64(0) + jute.i32(-115) + b"\xff\xff\xff\xff")
