@@ -1,4 +1,4 @@
-"""What a plan says about ACLs is true, and its writes expose nothing in between."""
+"""A revert plan reports ACLs that become more open, and exposes nothing while it is applied."""
 
 from __future__ import annotations
 
@@ -73,8 +73,8 @@ def guards(tree):
 
 @settings(max_examples=300)
 @given(trees(b"new"), trees(b"old"), st.sampled_from(FLAGS))
-def test_nothing_is_more_exposed_in_between_than_before_and_after(saved, now, flags):
-    """Except to the caller, who holds ADMIN."""
+def test_no_intermediate_state_grants_more_access_than_the_first_and_last(saved, now, flags):
+    """The caller, who holds ADMIN, is exempt."""
     plan = planned(saved, now, **flags)
     first, *others = map(guards, states(now, plan))
     assert len(others) == to_end(operation_count(plan))
@@ -85,7 +85,7 @@ def test_nothing_is_more_exposed_in_between_than_before_and_after(saved, now, fl
 
 
 @given(trees(b"new"), trees(b"old"))
-def test_the_target_is_reached_and_every_opened_znode_is_reported(saved, now):
+def test_a_plan_restores_the_saved_tree_and_reports_every_acl_that_becomes_more_open(saved, now):
     plan = planned(saved, now)
     *_, last = states(now, plan)
     assert last == {path: (it.data, it.acl) for path, it in saved.items()}

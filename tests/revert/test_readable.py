@@ -1,4 +1,4 @@
-"""The readable export keeps every byte, and a mistake in it is refused with its place."""
+"""The readable export keeps every byte, and errors in a file are reported with line and column."""
 
 from __future__ import annotations
 
@@ -113,8 +113,8 @@ TEXT = r"""{
 """
 
 
-def test_the_text_of_version_1():
-    """People keep it in Git, where any change of layout would be a change of every file."""
+def test_the_layout_of_format_version_1_is_stable():
+    """People keep exports in Git, where any change of layout would change every file."""
     assert write(SAMPLE).decode() == TEXT
     assert read(TEXT) == SAMPLE
 
@@ -132,24 +132,24 @@ def test_everything_survives_a_round_trip(export):
 
 @pytest.mark.slow
 @given(EXPORTS, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]), st.sampled_from([None, "\t"]))
-def test_other_programs_may_reformat_the_file(export, encoding, indent):
+def test_a_reformatted_or_re_encoded_export_reads_the_same(export, encoding, indent):
     text = json.dumps(json.loads(write(export)), indent=indent, sort_keys=True)
     assert read(text.replace("\n", "\r\n").encode(encoding)) == export
 
 
 @given(st.integers(0, len(TEXT)), st.integers(0, 3), st.text('{}[]",:\\ 0a.\n', max_size=2))
-def test_an_edited_file_is_refused_or_means_what_json_says(at, removed, added):
+def test_an_edited_file_is_rejected_or_read_as_the_json_module_reads_it(at, removed, added):
     text = TEXT[:at] + added + TEXT[at + removed :]
     with suppress(BadArgumentsError):
         export = read(text)
         assert read(json.dumps(json.loads(text))) == export
 
 
-def test_a_whole_number_may_have_a_point():
+def test_an_integer_may_be_written_with_a_decimal_point():
     assert read(TEXT.replace("5000", "5000.0")) == SAMPLE
 
 
-def test_a_truncated_file_is_never_a_smaller_export():
+def test_a_truncated_file_is_always_rejected():
     raw = TEXT.encode().rstrip()
     for length in range(len(raw)):
         with pytest.raises(BadArgumentsError, match=r"^line \d+, column \d+"):
@@ -199,7 +199,7 @@ def test_a_truncated_file_is_never_a_smaller_export():
         pytest.param(f'"a": {{"value": "{"x" * 2**20}"}}', 7, "at most 1,048,575", id="large"),
     ],
 )
-def test_a_mistake_is_refused_with_its_place(line, column, problem):
+def test_an_invalid_entry_is_rejected_with_its_line_and_column(line, column, problem):
     with pytest.raises(BadArgumentsError, match=rf"^line 2, column {column}\b") as caught:
         read(f'{{"coord_export": 1, "znodes": {{\n{line}\n}}}}')
     assert problem in str(caught.value)

@@ -50,8 +50,7 @@ def operations(saved, now, *, is_export=False, only_missing=False):
 
 @pytest.mark.slow
 @given(trees(), trees(), st.booleans())
-def test_only_missing_only_creates_what_is_missing(saved, now, is_export):
-    """Parents come first."""
+def test_only_missing_creates_only_missing_znodes_and_parents_first(saved, now, is_export):
     existing = set(now)
     for operation in operations(saved, now, is_export=is_export, only_missing=True):
         assert isinstance(operation, rq.Create)
@@ -62,8 +61,10 @@ def test_only_missing_only_creates_what_is_missing(saved, now, is_export):
 
 @pytest.mark.slow
 @given(trees(), trees(), st.booleans(), st.booleans())
-def test_locks_and_ephemerals_are_never_written(saved, now, is_export, only_missing):
-    """Neither live nor saved ones, and no persistent znode joins the queue of a live lock."""
+def test_a_plan_never_writes_live_or_saved_locks_and_ephemerals(
+    saved, now, is_export, only_missing
+):
+    """The plan also adds no persistent znode to the queue of a live lock."""
     for operation in operations(saved, now, is_export=is_export, only_missing=only_missing):
         for state in filter(None, (saved.get(operation.path), now.get(operation.path))):
             assert not state.mode.is_ephemeral
@@ -74,22 +75,22 @@ def test_locks_and_ephemerals_are_never_written(saved, now, is_export, only_miss
 
 @pytest.mark.slow
 @given(trees(), trees())
-def test_an_export_never_deletes(saved, now):
-    """It may have been taken with --exclude, or of a smaller subtree."""
+def test_loading_an_export_never_deletes_znodes(saved, now):
+    """The export may have been taken with --exclude, or of a smaller subtree."""
     assert not any(isinstance(it, rq.Delete) for it in operations(saved, now, is_export=True))
 
 
 @pytest.mark.slow
 @given(trees(), trees(), st.integers(0, 3))
-def test_saved_revisions_have_no_effect(saved, now, number):
-    """They may be those of another cluster."""
+def test_the_plan_does_not_depend_on_saved_revisions_and_versions(saved, now, number):
+    """They may come from another cluster."""
     fields = dict.fromkeys(("czxid", "mzxid", "pzxid", "version", "aversion"), number)
     other = {path: it._replace(stat=it.stat._replace(**fields)) for path, it in saved.items()}
     assert operations(other, now) == operations(saved, now)
 
 
 @given(st.sets(st.integers(2, 30), min_size=1).map(sorted))
-def test_an_undo_line_names_exactly_its_revisions(revisions):
-    """Gaps are the writes of other clients."""
+def test_revision_ranges_round_trip_without_filling_gaps(revisions):
+    """The gaps are other clients' writes, which an undo must not include."""
     spans = parse_spans(format_spans(spans_of(revisions)))
     assert [it for first, last in spans for it in range(first, last + 1)] == revisions
