@@ -8,7 +8,7 @@ import traceback
 import pytest
 
 
-async def test_a_lost_exception_names_the_line_that_created_its_future():
+async def test_an_unretrieved_exception_is_reported_with_the_line_that_created_its_future():
     """The report shows the source line, and none of pytest's frames."""
     loop, reports = asyncio.get_running_loop(), []
     loop.set_exception_handler(lambda _loop, report: reports.append(report))

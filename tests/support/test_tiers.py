@@ -71,7 +71,7 @@ def _passed(done):
     return set(re.findall(r"::test_(\S+) PASSED", done.stdout))
 
 
-def test_the_tiers_divide_all_tests(run):
+def test_each_test_belongs_to_exactly_one_tier(run):
     expected = {
         "quick": {"plain", "sweep[slow]"},
         "smoke": {"use"},
@@ -83,7 +83,7 @@ def test_the_tiers_divide_all_tests(run):
     assert _passed(run()) == set().union(*expected.values())
 
 
-def test_only_the_slow_tiers_need_the_packages_of_a_slow_file(run, tmp_path):
+def test_a_file_marked_slow_is_not_imported_for_the_quick_and_smoke_tiers(run, tmp_path):
     (tmp_path / "test_heavy.py").write_text("import absent, pytest\npytestmark = pytest.mark.slow")
 
     assert _passed(run("--tiers=quick,smoke")) == {"plain", "sweep[slow]", "use"}
@@ -97,11 +97,11 @@ def test_a_misspelled_tier_is_refused(run):
     assert "choose from quick, smoke, slow, exhaustive" in done.stderr
 
 
-def test_a_misspelled_path_is_named_also_with_workers(run):
+def test_a_misspelled_path_is_reported_with_xdist_workers(run):
     assert "not found: test_mxied.py" in run("-p", "xdist.plugin", "-n1", "test_mxied.py").stderr
 
 
-def test_a_long_quick_test_is_named_but_passes(run):
+def test_a_test_that_is_too_slow_for_the_quick_tier_is_reported_but_passes(run):
     done = run()
 
     assert "plain" in _passed(done)
