@@ -12,8 +12,8 @@ from coord.testing import Cluster
 from coord_client import CreateMode, Lock, ReadLevel, connect, sync
 
 
-async def test_expire_asyncio_client(coord_cluster):
-    """Only the given session ends, and its client has seen that after the await."""
+async def test_expire_ends_only_the_session_of_the_given_asyncio_client(coord_cluster):
+    """The client has seen the expiry when the await returns."""
     async with connect(coord_cluster.hosts) as client, connect(coord_cluster.hosts) as other:
         hold, kept = await Lock(client, "/a").acquire(), await Lock(other, "/b").acquire()
         await coord_cluster.expire(client)
@@ -33,7 +33,7 @@ def test_expire_blocking_client(servers):
 
 
 def test_expire_without_the_client_object(coord_cluster):
-    """A name or expire_all() reaches clients that an application keeps to itself."""
+    """A client name or expire_all() works for clients that an application does not expose."""
     hosts = coord_cluster.hosts
     with sync.connect(hosts, client_name="web") as web, sync.connect(hosts) as other:
         first, second = web.lock("/a").acquire(), other.lock("/b").acquire()
@@ -45,8 +45,7 @@ def test_expire_without_the_client_object(coord_cluster):
         assert second.wait_lost(timeout_s=10)
 
 
-def test_crashes_keep_data_and_sessions(coord_cluster):
-    """Through a failover, the loss of quorum and a full outage."""
+def test_data_and_sessions_survive_a_failover_a_lost_quorum_and_a_full_outage(coord_cluster):
     with sync.connect(coord_cluster.hosts) as client:
         client.create("/a", mode=CreateMode.EPHEMERAL)
         killed = coord_cluster.kill_leader()
@@ -64,8 +63,7 @@ def test_crashes_keep_data_and_sessions(coord_cluster):
         assert client.get("/a").data == b"kept"
 
 
-def test_partitioned_server_falls_behind(coord_cluster):
-    """It is replaced as leader, misses writes, and has them when heal() returns."""
+def test_a_partitioned_leader_is_replaced_and_catches_up_on_heal(coord_cluster):
     old = coord_cluster.leader
     coord_cluster.partition(old)
     with sync.connect(coord_cluster.servers[coord_cluster.leader]) as client:
@@ -91,8 +89,7 @@ def test_partitioned_client_keeps_its_session(coord_cluster, by_name):
 
 
 @pytest.mark.needs("kazoo")
-def test_zookeeper_client(coord_cluster):
-    """A ZooKeeper client is partitioned and expired through its Session."""
+def test_a_zookeeper_client_can_be_partitioned_and_expired_by_its_session(coord_cluster):
     from kazoo.client import KazooClient
 
     client, states = KazooClient(coord_cluster.hosts), queue.Queue()
@@ -112,8 +109,8 @@ def test_zookeeper_client(coord_cluster):
         client.close()
 
 
-def test_misuse_is_explained(coord_cluster):
-    """A fault that would have no effect fails the test."""
+def test_misuse_raises_misuse_error_with_an_explanation(coord_cluster):
+    """A fault that would have no effect must fail the user's test."""
     for call, message in (
         (lambda: coord_cluster.expire("typo"), "'typo' has no open session"),
         (lambda: coord_cluster.expire(connect(coord_cluster.hosts)), "no open session"),

@@ -17,7 +17,7 @@ def freeze(monkeypatch):
 
 
 def test_cluster_and_blocking_client_keep_real_time(coord_cluster, freeze):
-    """Timeouts, failovers and expiries never ended."""
+    """On a frozen clock, timeouts, failovers and session expiries would never complete."""
     with sync.connect(coord_cluster.hosts) as one, sync.connect(coord_cluster.hosts) as two:
         freeze()
         hold = one.lock("/lock").acquire()
@@ -31,7 +31,7 @@ def test_cluster_and_blocking_client_keep_real_time(coord_cluster, freeze):
 
 
 def test_a_client_that_starts_on_a_frozen_clock_keeps_real_time(coord_cluster, freeze):
-    """On Windows, its loop kept the frozen function, so the timeout never ended."""
+    """On Windows, the client's event loop could keep the frozen function and never time out."""
     freeze()
     with sync.connect(coord_cluster.hosts) as one, sync.connect(coord_cluster.hosts) as two:
         one.lock("/lock").acquire()

@@ -1,4 +1,4 @@
-"""The pytest plugin, run from a project of its own."""
+"""The pytest plugin, run from a separate project."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ sys.modules.update(dict.fromkeys(["aiohttp", "click", "lmdb", "prometheus_client
 """
 
 
-def test_guide_runs(tmp_path):
-    """The plugin loads nothing until it is used, and the guide passes without the server extra."""
+def test_the_testing_guide_passes_without_the_server_extra(tmp_path):
+    """The plugin also imports nothing until it is used."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     (plugin,) = project["entry-points"]["pytest11"].values()
     guide = (ROOT / "docs/guide/testing.md").read_text(encoding="utf-8")
