@@ -117,8 +117,8 @@ async def compare(pki, seed):
     [range(20), pytest.param(range(20, 200), marks=pytest.mark.exhaustive)],
     ids=["few", "many"],
 )
-async def test_random_chains_and_trust_files(tmp_path, seeds):
-    """Lists that were in ca.crt, or spelled their issuer differently, had no effect."""
+async def test_revocation_agrees_with_openssl_for_random_ca_hierarchies(tmp_path, seeds):
+    """This includes CRLs that are stored in ca.crt, or that spell their issuer differently."""
     verdicts = Counter()
     for seed in seeds:
         verdicts.update(await compare(Pki(tmp_path / str(seed)), seed))
@@ -135,8 +135,8 @@ async def test_random_chains_and_trust_files(tmp_path, seeds):
         ("ed25519", "-md default", "DER"),
     ],
 )
-async def test_a_list_from_openssl_ca(pki, key, signing, form):
-    """By default it has version 1 and no key identifier."""
+async def test_a_crl_made_by_openssl_ca_is_enforced(pki, key, signing, form):
+    """By default, such a CRL has version 1 and no key identifier."""
     (pki.directory / "index").touch()
     (pki.directory / "ca.cnf").write_text(
         "[ca]\ndefault_ca=it\n[it]\ndatabase=index\ncertificate=ca.crt\nprivate_key=ca.key\n"
@@ -164,7 +164,7 @@ async def test_a_list_from_openssl_ca(pki, key, signing, form):
     assert tls.status()["revocation_warnings"] == []
 
 
-async def test_a_sha1_list_applies_if_only_it_has_a_key_identifier(pki):
+async def test_a_sha1_crl_with_a_key_identifier_applies_to_a_ca_without_one(pki):
     """OpenSSL compares key identifiers only if the list and its CA both have one."""
     (pki.directory / "index").touch()
     (pki.directory / "ca.cnf").write_text(

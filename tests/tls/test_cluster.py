@@ -71,7 +71,9 @@ async def check_http(address, context, anonymous):
 
 
 async def test_a_running_cluster_moves_to_tls_without_losing_a_session(cluster, pki):
-    """The steps of the manual; afterwards only clients with a certificate are served."""
+    """The test follows the manual's steps. Afterwards, only clients with a certificate
+    are served.
+    """
     for number in cluster.nodes:
         pki.server(number, age_days=80, days=90)
     alice = pki.client()

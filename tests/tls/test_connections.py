@@ -94,8 +94,8 @@ async def serving(directory, *run, **settings):
 
 
 @pytest.mark.slow
-async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki):
-    """The server read on, and dropped the connection at HANDSHAKE_BYTES_MAX."""
+async def test_a_large_upload_succeeds_while_the_servers_handshake_step_is_delayed(pki):
+    """If the server kept reading meanwhile, it would drop the connection at HANDSHAKE_BYTES_MAX."""
     data = random.randbytes(4 * accepting.HANDSHAKE_BYTES_MAX)
     later = asyncio.get_running_loop().call_later
 
@@ -110,8 +110,8 @@ async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["close", "abort"])
-async def test_the_application_learns_that_the_client_has_closed(pki, monkeypatch, ending):
-    """A takeover period starts from it, and a client that crashes sends no close_notify."""
+async def test_eof_received_is_called_when_the_client_closes_or_aborts(pki, monkeypatch, ending):
+    """A takeover period starts at that moment, and a client that crashes sends no close_notify."""
     ended = []
     monkeypatch.setattr(Echo, "eof_received", lambda _: ended.append(True))
     async with serving(pki.server()) as served:
@@ -123,16 +123,16 @@ async def test_the_application_learns_that_the_client_has_closed(pki, monkeypatc
         await until(lambda: ended)
 
 
-async def test_an_http_port_is_named():
-    """Its reply would otherwise be read as a frame of a gigabyte."""
+async def test_the_client_reports_that_it_connected_to_an_http_port():
+    """The HTTP reply would otherwise be read as a frame of a gigabyte."""
     caller = Caller()
     caller.link.data_received(b"HTTP/1.0 400 Bad Request\r\n")
     assert "this is an HTTP port" in await caller.events.get()
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_large_messages_and_the_subject_arrive(pki, version):
-    """Also under the strict verification that Python 3.13 uses by default."""
+async def test_large_messages_are_delivered_and_the_server_sees_the_clients_subject(pki, version):
+    """The test enables the strict verification that Python 3.13 uses by default."""
     context = tls_context(pki.client())
     context.maximum_version = version
     context.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -155,14 +155,18 @@ async def test_large_messages_and_the_subject_arrive(pki, version):
         (lambda pki: Pki(pki.directory).client(), "signed by an unknown CA", "unknown_ca"),
     ],
 )
-async def test_both_ends_name_a_bad_certificate(pki, client, said, cause):
-    """The alert reaches the other end, which asyncio's own TLS transport does not achieve."""
+async def test_client_and_server_both_report_why_a_certificate_was_rejected(
+    pki, client, said, cause
+):
+    """This needs the TLS alert to reach the other end, which asyncio's TLS transport does not
+    ensure.
+    """
     async with serving(pki.server()) as served:
         assert said in await served.outcome(tls_context(client(pki)))
         assert await served.causes() == {cause: 1}
 
 
-async def test_both_ends_name_a_wrong_host_name(pki):
+async def test_client_and_server_both_report_a_wrong_host_name(pki):
     """The client's message includes the name that it used."""
     async with serving(pki.server()) as served:
         with pytest.raises(OSError, match=r"wrong name.*b\.example"):
@@ -170,8 +174,8 @@ async def test_both_ends_name_a_wrong_host_name(pki):
         assert await served.causes() == {"wrong_name": 1}
 
 
-async def test_a_client_without_a_certificate_gets_nothing(pki):
-    """Its request, sent before the server's verdict, never reaches the application."""
+async def test_a_client_without_a_certificate_is_rejected(pki):
+    """Its request, sent before the server's rejection, never reaches the application."""
     directory = pki.server()
     async with serving(directory) as served:
         said = await served.outcome(tls_context(ca=directory / "ca.crt"))
@@ -179,8 +183,7 @@ async def test_a_client_without_a_certificate_gets_nothing(pki):
         assert await served.causes() == {"no_certificate": 1}
 
 
-async def test_plaintext_on_a_tls_port_is_named(pki, caplog):
-    """The server logs it once, however often a client retries."""
+async def test_plaintext_on_a_tls_port_is_rejected_with_a_reason_and_logged_once(pki, caplog):
     async with serving(pki.server()) as served:
         for _ in range(3):
             assert "the server requires TLS" in await served.outcome(None, b"\x89CORD\r\n\x01")
@@ -225,8 +228,8 @@ async def test_reload_keeps_connections_and_survives_bad_files(pki, monkeypatch)
 
 
 @pytest.mark.slow
-async def test_handshakes_leave_the_loop_to_other_work(pki):
-    """Without a scheduler, an iteration runs one handshake step, however many are waiting."""
+async def test_each_event_loop_iteration_starts_at_most_one_handshake(pki):
+    """A burst of handshakes must not block other work."""
     context, loop = tls_context(pki.client()), asyncio.get_running_loop()
     iteration, started_in = [0], []
 
@@ -245,8 +248,8 @@ async def test_handshakes_leave_the_loop_to_other_work(pki):
     assert len(set(started_in)) == 20
 
 
-async def test_silent_connections_cannot_keep_clients_out(pki):
-    """At the limit, the oldest connection without a handshake is closed."""
+async def test_the_oldest_connection_without_a_handshake_is_closed_at_the_pending_limit(pki):
+    """Otherwise idle connections could lock out real clients."""
     async with serving(pki.server()) as served:
         served.acceptor.pending_max = lambda: 2
         silent = [await served.connect(None) for _ in range(2)]
@@ -255,8 +258,8 @@ async def test_silent_connections_cannot_keep_clients_out(pki):
         assert silent[1].events.empty()
 
 
-async def test_held_input_outlives_the_close_notify_behind_it(pki):
-    """A client may end its session and hang up while the server has postponed its requests."""
+async def test_close_notify_takes_effect_only_after_paused_reading_resumes(pki):
+    """A client may end its session and disconnect while the server has postponed its requests."""
     seen = asyncio.Queue()
 
     class Busy(Echo):

@@ -34,8 +34,10 @@ def self_signed(path, curve):
 @pytest.mark.parametrize(
     "curve", [ec.SECP256R1(), ec.SECP384R1(), ec.SECP521R1()], ids=lambda it: it.name
 )
-def test_a_server_with_one_curve_is_reached(tmp_path, version, curve):
-    """In TLS 1.2, the client's curves also limit the certificate's."""
+def test_the_handshake_succeeds_with_a_server_that_supports_only_one_curve(
+    tmp_path, version, curve
+):
+    """In TLS 1.2, the curves that the client offers also restrict the server's certificate."""
     identity = self_signed(tmp_path / "tls.pem", curve)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(identity)

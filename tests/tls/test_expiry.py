@@ -17,8 +17,7 @@ async def test_a_fresh_certificate_for_one_day_needs_no_renewal(pki, caplog):
     assert "needs renewal" not in caplog.text
 
 
-async def test_the_warning_is_logged_once_a_day(pki, caplog, monkeypatch):
-    """Only `coord status` and `coord doctor` used to tell."""
+async def test_the_expiry_warning_is_logged_once_a_day(pki, caplog, monkeypatch):
     tls = module.ServerTls(configured(pki.server(days=730)))
     expires_s = tls.status()["expires_ms"] / 1_000
 
@@ -40,7 +39,9 @@ async def test_the_warning_is_logged_once_a_day(pki, caplog, monkeypatch):
 
 @pytest.mark.parametrize(("intermediate_days", "days_left"), [(5, 5), (50, 30)])
 def test_an_expired_ca_that_no_handshake_needs_is_ignored(pki, intermediate_days, days_left):
-    """A server that sent an expired cross-signature was reported as closed to new clients."""
+    """Otherwise a server with an expired cross-signature would be reported as closed to new
+    clients.
+    """
     former, root, middle = Party("former"), Party("root"), Party("middle")
     intermediate = root.certify(middle, days=intermediate_days)
     own = issue(Identity(intermediate, middle.key), Holder.server([1], []), pki.now, 30 * DAY)

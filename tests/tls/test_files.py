@@ -1,4 +1,4 @@
-"""Settings and certificate files: what works, and how the rest is refused."""
+"""Validation of TLS settings and certificate files."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ def load(environment=(), **values):
     return config.load({key: (it, "test") for key, it in flags.items()}, dict(environment), None)
 
 
-def test_a_directory_is_all_that_a_real_network_needs():
-    """It replaces peers.insecure, and a listener's own mode wins."""
+def test_tls_dir_makes_tls_required_unless_a_listener_sets_another_mode():
+    """With tls.dir, a non-loopback server does not need peers.insecure."""
     tls = load(tls_dir="d", tls_http="off").tls
     assert (tls.peers, tls.clients, tls.http) == ("required", "required", "off")
     assert not load(peers_insecure=True).tls.is_enabled
@@ -58,7 +58,7 @@ def test_incomplete_tls_is_refused(values, said):
         load(**values)
 
 
-def test_a_clients_credentials_file_is_no_server_setting():
+def test_the_client_variable_coord_auth_file_is_not_read_as_a_server_setting():
     """COORD_AUTH_FILE was released before the section [auth]."""
     assert not load({"COORD_AUTH_FILE": "f"}, peers_insecure=True).auth.required
 
@@ -101,8 +101,9 @@ def encrypted(pki):
         ("tls.key", encrypted, "is encrypted", NEVER),
     ],
 )
-def test_a_bad_file_is_named(pki, name, content, said, retried):
-    """The message has the file and the fault."""
+def test_the_error_for_a_bad_tls_file_names_the_file_and_the_fault(
+    pki, name, content, said, retried
+):
     directory = pki.server()
     (directory / name).write_bytes(content(pki))
     with pytest.raises(ConfigError, match=f"{name}.*{said}") as caught:
@@ -122,7 +123,7 @@ def test_a_bad_file_is_named(pki, name, content, said, retried):
     ],
 )
 def test_a_server_refuses_a_certificate_that_peers_would_refuse(pki, make, said, retried):
-    """At the start and at a reload, instead of at the next connection."""
+    """The fault is reported when the files are loaded, instead of at the next connection."""
     with pytest.raises(ConfigError, match=said) as caught:
         ServerTls(configured(make(pki)))
     assert retries(caught.value) == retried
@@ -139,7 +140,7 @@ def test_files_saved_on_windows_work(pki):
 
 @pytest.mark.needs("openssl")
 def test_the_manuals_openssl_command_makes_a_server_certificate(tmp_path):
-    """With an RSA CA that has none of the extensions that `coord certs` adds."""
+    """The test uses an RSA CA that has none of the extensions that `coord certs` adds."""
     (command,) = re.findall(r"    (openssl req (?:.*\\\n)+.*)", PAGE.read_text(encoding="utf-8"))
     ca = "openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=ca -keyout ca.key -out ca.crt"
     for each in (ca, command.replace("\\\n", "")):

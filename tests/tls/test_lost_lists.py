@@ -1,4 +1,4 @@
-"""Revocations outlive the file that brought them, until their CA withdraws them."""
+"""Revocations stay in force after their CRL file is lost, until their CA withdraws them."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ class Server:
 
 @pytest.fixture
 def server(pki):
-    """Without lists."""
+    """A server without CRLs."""
     return Server(pki)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("loss", ["removed", "older", "other CA", "outdated directory"])
-async def test_a_lost_revocation_is_kept_and_reported(pki, server, loss):
-    """The certificate was let in again without a word. The remedy in the warning works."""
+async def test_a_revocation_missing_from_ca_crl_stays_in_force_with_a_warning(pki, server, loss):
+    """Copying the server's saved CRLs to ca.crl, as the warning advises, clears the warning."""
     eve, old, _ = pki.client("eve"), pki.client("old"), pki.client("bob")
     other, older = Pki(pki.directory / "other"), crl(pki, old)
     await server.install(crl(pki, old, eve))
@@ -75,8 +75,12 @@ async def test_a_lost_revocation_is_kept_and_reported(pki, server, loss):
 @pytest.mark.slow
 @pytest.mark.parametrize("has_key_ids", [True, False])
 @pytest.mark.parametrize("name", ["old", "new"])
-async def test_a_ca_is_replaced_or_rekeyed(pki, server, name, has_key_ids):
-    """Under the same name, the old list stopped the next start. Serial numbers start again."""
+async def test_revocations_stay_with_their_ca_when_it_is_replaced_or_rekeyed(
+    pki, server, name, has_key_ids
+):
+    """The new CA reuses serial numbers. If it has the same name, the old CRL must not prevent a
+    restart.
+    """
     old, new = Party("old"), Party(name)
     roots = old.certify(old), new.certify(new)
     old.client(pki.directory / "eve", pki, 5)
@@ -99,7 +103,7 @@ async def test_a_ca_is_replaced_or_rekeyed(pki, server, name, has_key_ids):
     assert await server.admits("eve") == []
 
 
-async def test_a_rekeyed_ca_revokes_what_its_old_key_issued(pki, server):
+async def test_a_rekeyed_ca_can_revoke_certificates_that_its_old_key_issued(pki, server):
     """`openssl ca` does so when it keeps its database."""
     old, new = Party("ca"), Party("ca")
     old.client(pki.directory / "eve", pki, 5)
@@ -107,7 +111,7 @@ async def test_a_rekeyed_ca_revokes_what_its_old_key_issued(pki, server):
     assert await server.admits("eve") == []
 
 
-async def test_a_list_by_an_unknown_key_of_a_trusted_name_is_reported(pki, server):
+async def test_a_crl_with_a_trusted_issuer_name_but_an_unknown_key_causes_a_warning(pki, server):
     """It may be left over from before the CA was re-keyed, or belong to another CA."""
     old, new = Party("ca"), Party("ca")
     await server.install(pem(old.crl(5)), new.certify(new))
@@ -117,7 +121,7 @@ async def test_a_list_by_an_unknown_key_of_a_trusted_name_is_reported(pki, serve
 
 
 @pytest.mark.slow
-async def test_only_a_later_list_of_the_same_scope_lifts_a_hold(pki, server, caplog):
+async def test_only_a_later_crl_of_the_same_scope_withdraws_a_revocation(pki, server, caplog):
     """CAs drop expired certificates in the same way, which must not cause a lasting warning."""
     ca = Party("ca")
     root = ca.certify(ca)
@@ -137,7 +141,7 @@ async def test_only_a_later_list_of_the_same_scope_lifts_a_hold(pki, server, cap
 
 
 @pytest.mark.slow
-async def test_an_indirect_list_names_another_cas_certificates(pki, server):
+async def test_an_indirect_crl_revokes_certificates_of_another_ca(pki, server):
     """The issuer in one entry also applies to those that follow."""
     ca, publisher = Party("ca"), Party("publisher")
     for serial, name in enumerate(("bob", "eve", "mallory"), 1):
@@ -149,7 +153,7 @@ async def test_an_indirect_list_names_another_cas_certificates(pki, server):
 
 
 @pytest.mark.slow
-async def test_the_digest_depends_only_on_the_entries(pki, server):
+async def test_revoked_digest_depends_only_on_the_revoked_entries(pki, server):
     """`coord status` compares it between servers."""
     ca = Party("ca")
     await server.install(pem(ca.crl()), ca.certify(ca))
@@ -162,8 +166,8 @@ async def test_the_digest_depends_only_on_the_entries(pki, server):
     assert digest(ca.crl(1, 2)) != digest(ca.crl(1, 3))
 
 
-async def test_faults_of_the_copy_are_reported(pki, server):
-    """A failed save delays no revocation and is retried. A damaged copy stops the start."""
+async def test_errors_in_saving_or_loading_the_servers_copy_of_the_crls_are_reported(pki, server):
+    """A failed save delays no revocation and is retried. A damaged copy prevents startup."""
     copy = server.directory / REVOKED_FILE
     copy.mkdir()
     await server.install(crl(pki, pki.client("eve")))
@@ -178,8 +182,10 @@ async def test_faults_of_the_copy_are_reported(pki, server):
         ServerTls(configured(server.directory))
 
 
-async def test_handshakes_do_not_check_a_lists_signature_again(pki, server, monkeypatch):
-    """With 100,000 entries, each client with a reused serial number took 50 ms of the loop."""
+async def test_handshakes_do_not_check_a_crls_signature_again(pki, server, monkeypatch):
+    """With 100,000 entries, each client with a reused serial number would block the loop
+    for 50 ms.
+    """
     old, new = Party("ca"), Party("ca")
     new.client(pki.directory / "bob", pki, 5)
     await server.install(pem(old.crl(5, age_days=2)), old.certify(old), new.certify(new))
@@ -189,8 +195,8 @@ async def test_handshakes_do_not_check_a_lists_signature_again(pki, server, monk
         assert await is_served(await connect(port, pki.directory / "bob"))
 
 
-async def test_a_damaged_list_at_the_start_names_the_copy(pki, server):
-    """The operator can start the server with that."""
+async def test_the_startup_error_for_a_damaged_crl_points_to_the_saved_copy(pki, server):
+    """The operator can start the server with that copy."""
     await server.install(crl(pki, pki.client("eve")))
     (server.directory / "ca.crl").write_text("junk")
     with pytest.raises(ConfigError, match=f"last good lists are in .*{REVOKED_FILE}"):

@@ -76,7 +76,7 @@ async def pair(*tls):
     ("first", "second", "plaintext"),
     [("required", "required", 0), ("optional", "required", 0), ("optional", None, 2)],
 )
-async def test_each_step_of_a_migration_connects(pki, first, second, plaintext):
+async def test_peers_connect_at_each_step_of_a_migration_to_tls(pki, first, second, plaintext):
     """Plaintext is used only with a peer that has no TLS."""
     one = peer_tls(pki.server(1), 1, mode=first)
     async with pair(one, second and peer_tls(pki.server(2), 2, mode=second)) as (_, _, up):
@@ -108,7 +108,7 @@ async def test_a_client_certificate_cannot_act_as_a_peer(pki, caplog):
     """It is signed by the same CA, but names no server."""
     context = tls_context(pki.client())
     context.check_hostname = False
-    # Its own listener has a foreign certificate, so only its dialling could make a link.
+    # Its listener has another CA's certificate, so only an outgoing connection could succeed.
     impostor = PeerTls(peer_tls(Pki(pki.directory).server(2), 2).acceptor, lambda: context)
     first = peer_tls(pki.server(1), 1)
     async with pair(first, impostor) as (_, _, up):
@@ -117,15 +117,15 @@ async def test_a_client_certificate_cannot_act_as_a_peer(pki, caplog):
     assert "CN=alice is not a server's certificate" in caplog.text
 
 
-async def test_a_mismatch_of_tls_and_plaintext_is_named_by_both(pki):
-    """A server that requires TLS never falls back."""
+async def test_both_peers_report_a_mismatch_of_tls_and_plaintext(pki):
+    """A server that requires TLS never falls back to plaintext."""
     async with pair(peer_tls(pki.server(1), 1), None) as (one, two, up):
         assert "does not use TLS on this port" in await _tls_error(one)
         assert "the peer requires TLS" in await _tls_error(two)
         assert not up
 
 
-async def test_a_bad_certificate_does_not_cause_a_fallback(pki):
+async def test_a_bad_certificate_does_not_cause_a_fallback_to_plaintext(pki):
     """The fault would stay hidden until TLS is required, and then split the cluster."""
     stranger = peer_tls(Pki(pki.directory).server(2), 2, mode="optional")
     async with pair(peer_tls(pki.server(1), 1, mode="optional"), stranger) as (one, _, up):
@@ -163,7 +163,9 @@ async def test_a_second_cluster_is_reported_until_it_is_gone(pki, monkeypatch, r
 
 @pytest.mark.slow
 @pytest.mark.parametrize("caller", ["plaintext", "other CA", "restored copy"])
-async def test_a_stranger_or_a_copy_is_no_second_cluster(pki, caller):
+async def test_an_unauthenticated_peer_or_restored_copy_is_not_reported_as_a_second_cluster(
+    pki, caller
+):
     issuer = Pki(pki.directory) if caller == "other CA" else pki
     second = None if caller == "plaintext" else peer_tls(issuer.server(2), 2)
     async with pair(peer_tls(pki.server(1), 1, mode="optional"), second) as (one, two, _):
@@ -174,7 +176,7 @@ async def test_a_stranger_or_a_copy_is_no_second_cluster(pki, caller):
 
 @pytest.mark.slow
 async def test_a_second_cluster_stays_reported_while_another_address_is_tried():
-    """The report came and went with each dial, so the alert never fired."""
+    """If the report disappeared with each connection attempt, the alert would never fire."""
     async with pair(None, None) as (one, two, _):
         with socket.socket() as unused:
             unused.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""A real server tells each kind of client why its certificate is refused."""
+"""Each kind of client reports why a real server refused its certificate."""
 
 from __future__ import annotations
 
@@ -74,7 +74,9 @@ def server(tmp_path_factory):
 
 @pytest.mark.parametrize("name", CAUSES)
 @pytest.mark.parametrize("command", ["status", "doctor"])
-def test_the_diagnosis_names_the_cause_and_does_not_blame_the_address(server, name, command):
+def test_status_and_doctor_report_the_certificate_error_without_advice_about_hosts(
+    server, name, command
+):
     place, hosts, _ = server
     said = coord(command, "--hosts", hosts, "--tls-dir", place / name)
     assert said.returncode
@@ -85,7 +87,9 @@ def test_the_diagnosis_names_the_cause_and_does_not_blame_the_address(server, na
 
 @pytest.mark.parametrize("name", CAUSES)
 @pytest.mark.parametrize("session", [True, False])
-async def test_the_client_names_the_cause(server, name, session):
+async def test_the_client_library_raises_an_error_with_the_reason_for_the_refusal(
+    server, name, session
+):
     place, hosts, _ = server
     options = {"tls": tls_context(place / name), "session": session, "request_timeout_s": 3}
     with pytest.raises(CoordError, match=CAUSES[name]):
@@ -94,8 +98,8 @@ async def test_the_client_names_the_cause(server, name, session):
 
 
 @pytest.mark.parametrize(("name", "status"), [("admin", 401), ("revoked", 403)])
-async def test_http_names_the_cause(server, name, status):
-    """Also to a client that is still sending its request."""
+async def test_the_http_response_gives_the_reason_for_the_refusal(server, name, status):
+    """The body is large, so that the client is still sending when the server responds."""
     place, _, address = server
     url, context = f"https://{address}/v1/nodes/a", tls_context(place / name)
     async with (
@@ -108,7 +112,7 @@ async def test_http_names_the_cause(server, name, status):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs TCP_CORK")
 async def test_an_abandoned_https_request_is_not_taken_for_plaintext(server):
-    """After a stall, a server reads a scrape together with the end of its connection."""
+    """After a stall, a server reads a metrics request together with the close of its connection."""
     place, _, address = server
     context, (host, port) = tls_context(place / "root"), address.split(":")
     request = f"GET /livez HTTP/1.1\r\nHost: {address}\r\n\r\n".encode()
@@ -127,7 +131,7 @@ async def test_an_abandoned_https_request_is_not_taken_for_plaintext(server):
         assert not re.search(r'cause="plaintext".* [1-9]', await answer.text())
 
 
-def test_the_remedy_in_the_refusal_works(server):
+def test_the_command_suggested_for_a_certificate_without_a_user_works(server):
     place, hosts, _ = server
     later, root = (("--hosts", hosts, "--tls-dir", place / name) for name in ("later", "root"))
     assert coord("user", "add", "NAME", "--no-password", *root).returncode == 0
@@ -137,8 +141,10 @@ def test_the_remedy_in_the_refusal_works(server):
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_a_client_that_does_not_know_the_alert_sees_only_a_close(server, version):
-    """Clients up to 0.5.0 took any data for a protocol error, and blamed their addresses."""
+async def test_an_older_client_with_a_revoked_certificate_sees_only_a_closed_connection(
+    server, version
+):
+    """Clients up to 0.5.0 would treat any data as a protocol error, and blame their addresses."""
     place, hosts, _ = server
     context, (host, port) = tls_context(place / "revoked"), hosts.split(":")
     context.maximum_version = version
@@ -159,8 +165,10 @@ async def test_a_revoked_client_recovers_when_its_new_files_arrive(server, tmp_p
         await client.wait_connected(60)
 
 
-async def test_a_timeout_during_a_retry_still_names_the_cause(server):
-    """A client without a session blamed the server if its next connection was just open."""
+async def test_a_timeout_during_a_reconnect_still_reports_the_revoked_certificate(server):
+    """A client without a session must not blame the server because its next connection has just
+    opened.
+    """
     place, hosts, _ = server
     dialer, dialled = TcpDialer(tls_context(place / "revoked")), []
 
@@ -176,8 +184,8 @@ async def test_a_timeout_during_a_retry_still_names_the_cause(server):
             await client.admin.status(timeout_s=0.1)
 
 
-async def test_subjects_are_sent_only_on_request_and_shown_as_text(server):
-    """Every client fetched them whenever it connected."""
+async def test_certificate_subjects_are_sent_only_on_request_and_printed_escaped(server):
+    """Otherwise every client would fetch them whenever it connects."""
     place, hosts, _ = server
     root = tls_context(place / "root")
     async with connect(hosts, tls=tls_context(place / "hostile"), session=False):

@@ -1,4 +1,4 @@
-"""A CA leaves a running server's ca.crt, and its old directory is used by mistake."""
+"""Removing a CA from a running server's ca.crt, and using its old directory by mistake."""
 
 from __future__ import annotations
 
@@ -52,8 +52,12 @@ def views(*servers):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("listener", ["client", "http", "peer"])
-async def test_its_connections_are_closed(pki, old, listener, caplog):
-    """They went on writing, although replacing the CA is the remedy for a stolen key."""
+async def test_removing_a_ca_closes_the_connections_that_use_its_certificates(
+    pki, old, listener, caplog
+):
+    """Replacing the CA is the remedy for a stolen key, so open connections must not keep
+    writing.
+    """
     own = trusting(pki.server(1), old.ca.certificate, pki.ca.certificate)
     holders = pki.server(2, signer=old), pki.server(3)
     tls = ServerTls(configured(own))
@@ -72,8 +76,10 @@ async def test_its_connections_are_closed(pki, old, listener, caplog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["damaged key", "renewals", "other CAs"])
-async def test_they_are_closed_whatever_happens_to_the_files_next(pki, old, trouble):
-    """The close waited for a check that found the files valid and unchanged."""
+async def test_connections_of_a_removed_ca_are_closed_even_if_the_files_change_again(
+    pki, old, trouble
+):
+    """Closing them must not wait for a reload that finds the files valid and unchanged."""
     own = trusting(pki.server(), old.ca.certificate, pki.ca.certificate)
     tls = ServerTls(configured(own))
     async with listening(tls, "client") as port:
@@ -91,7 +97,7 @@ async def test_they_are_closed_whatever_happens_to_the_files_next(pki, old, trou
         assert [await is_served(each) for each in connections] == [False, True]
 
 
-async def test_a_link_that_the_server_dialled_is_closed(pki, old):
+async def test_removing_a_ca_closes_outgoing_peer_links_too(pki, old):
     own = trusting(pki.server(1), old.ca.certificate, pki.ca.certificate)
     other = trusting(pki.server(2, signer=old), old.ca.certificate, pki.ca.certificate)
     tls, reader = ServerTls(configured(own)), asyncio.StreamReader()
@@ -106,7 +112,7 @@ async def test_a_link_that_the_server_dialled_is_closed(pki, old):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["resumed session", "slow handshake"])
-async def test_an_earlier_handshake_does_not_let_a_client_back_in(pki, old, way):
+async def test_a_handshake_from_before_the_ca_was_removed_does_not_admit_a_client(pki, old, way):
     own = trusting(pki.server(), old.ca.certificate, pki.ca.certificate)
     tls, context = ServerTls(configured(own)), tls_context(pki.client(signer=old))
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -149,7 +155,7 @@ async def test_an_earlier_handshake_does_not_let_a_client_back_in(pki, old, way)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rest", ["nothing", "one CA", "one and a half"])
-async def test_a_half_written_file_closes_nothing(pki, old, rest):
+async def test_a_half_written_ca_file_closes_no_connection(pki, old, rest):
     cas = pki.ca.certificate, old.ca.certificate
     own = trusting(pki.server(), *cas)
     tls = ServerTls(configured(own))
@@ -196,7 +202,7 @@ async def test_a_connection_stays_while_its_chain_is_trusted(pki, before, after,
 
 
 async def test_status_shows_who_uses_each_ca_without_a_warning(pki, old):
-    """It warns only while the servers disagree."""
+    """The status warns only while the servers trust different CAs."""
     cas = pki.ca.certificate, old.ca.certificate
     one, two = (ServerTls(configured(pki.server(n, days=99), n)) for n in (1, 2))
     await settle(one)
@@ -220,8 +226,8 @@ async def test_status_shows_who_uses_each_ca_without_a_warning(pki, old):
         assert await is_served(connection)
 
 
-def test_servers_may_differ_in_an_organisations_cas(pki):
-    """That is shown, but 0.5.0 gave no warning, and doctor's exit code must stay."""
+def test_a_difference_in_external_cas_between_servers_is_a_note_and_not_a_warning(pki):
+    """Release 0.5.0 gave no warning, and the exit code of `coord doctor` must not change."""
     root = Party("root")
     own = trusting(pki.server(1, days=99), pki.ca.certificate, root.certify(root))
     found = views(ServerTls(configured(own)), ServerTls(configured(pki.server(2, days=99), 2)))
@@ -229,8 +235,8 @@ def test_servers_may_differ_in_an_organisations_cas(pki):
     assert "trust different CAs" in tls_report.notes(found)[-1]
 
 
-async def test_a_ca_that_was_dropped_without_an_overlap_is_named(pki, old, monkeypatch):
-    """cert-manager gave the CA a new key. Every client was cut off, and doctor found nothing."""
+async def test_the_status_reports_a_ca_that_was_replaced_without_an_overlap(pki, old, monkeypatch):
+    """This happens when cert-manager gives the CA a new key, which cuts off every client."""
     own = trusting(pki.server(signer=old), old.ca.certificate)
     tls = ServerTls(configured(own))
     async with listening(tls, "client") as port:
@@ -250,8 +256,8 @@ async def test_a_ca_that_was_dropped_without_an_overlap_is_named(pki, old, monke
     assert not tls.status()["dropped_cas"]
 
 
-async def test_files_from_the_replaced_ca_are_refused(pki, old):
-    """A renewal with the old directory cut the server off."""
+async def test_a_reload_rejects_files_from_the_replaced_ca(pki, old):
+    """A renewal from the old CA's directory would otherwise cut the server off."""
     old.directory = pki.directory
     tls = ServerTls(configured(old.server()))
     trusting(pki.server(), old.ca.certificate, pki.ca.certificate)
@@ -268,7 +274,7 @@ async def test_files_from_the_replaced_ca_are_refused(pki, old):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["undone mistake", "organisation's older CA"])
-async def test_other_sudden_changes_of_the_ca_are_followed(pki, old, change):
+async def test_a_reload_accepts_an_older_ca_that_undoes_a_mistake_or_is_external(pki, old, change):
     old.directory = pki.directory
     if change == "undone mistake":
         way = old, pki, old
@@ -287,8 +293,10 @@ async def test_other_sudden_changes_of_the_ca_are_followed(pki, old, change):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("had_list", [False, True])
-async def test_a_revocation_with_the_replaced_ca_is_reported(pki, old, had_list):
-    """It counted as in force. The list that was left over is no fault, and the remedy works."""
+async def test_a_new_revocation_by_the_removed_ca_is_reported_as_having_no_effect(
+    pki, old, had_list
+):
+    """An unchanged CRL of that CA causes no warning. A CRL of the current CA clears the warning."""
     own, earlier = trusting(pki.server(), pki.ca.certificate, old.ca.certificate), old.client("eve")
     if had_list:
         (own / "ca.crl").write_bytes(crl(old, earlier))
@@ -311,10 +319,10 @@ async def test_a_revocation_with_the_replaced_ca_is_reported(pki, old, had_list)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("was_in_bundle", [False, True])
-async def test_the_list_of_an_intermediate_ca_that_only_clients_send_is_no_fault(
+async def test_the_crl_of_an_intermediate_ca_that_only_clients_send_causes_no_warning(
     pki, was_in_bundle
 ):
-    """It counts, applies, and outlives its file."""
+    """Its revocations are counted and enforced, even after the file is deleted."""
     root, policy, issuing = Party("root"), Party("policy"), Party("issuing")
     cas, chain = [pki.ca.certificate, root.certify(root)], [policy.certify(issuing)]
     own, eve = trusting(pki.server(), *cas, *chain * was_in_bundle), pki.directory / "eve"
@@ -330,8 +338,8 @@ async def test_the_list_of_an_intermediate_ca_that_only_clients_send_is_no_fault
 
 
 @pytest.mark.parametrize("was_in_bundle", [False, True])
-async def test_the_list_of_the_root_above_a_trusted_ca_is_no_fault(pki, was_in_bundle):
-    """It would revoke that CA."""
+async def test_the_crl_of_the_root_above_a_trusted_ca_causes_no_warning(pki, was_in_bundle):
+    """That CRL could revoke the trusted CA."""
     root = Party("root")
     cas = pki.ca.certificate, root.certify(Party("issuing"), path_length=0)
     own = trusting(pki.server(), *cas, *[root.certify(root)] * was_in_bundle)
@@ -342,7 +350,7 @@ async def test_the_list_of_the_root_above_a_trusted_ca_is_no_fault(pki, was_in_b
     assert (tls.status()["revoked"], tls.status()["revocation_warnings"]) == (2, [])
 
 
-def test_a_list_of_coord_certs_is_reported_under_an_organisations_ca(pki, old):
+def test_a_crl_of_an_untrusted_coord_ca_is_reported_even_if_an_external_ca_is_trusted(pki, old):
     root = Party("root")
     own = trusting(pki.server(), pki.ca.certificate, root.certify(root))
     (own / "ca.crl").write_bytes(crl(old, old.client()))
@@ -350,8 +358,8 @@ def test_a_list_of_coord_certs_is_reported_under_an_organisations_ca(pki, old):
 
 
 @pytest.mark.parametrize(("cause", "advised"), [("unknown_ca", "ca.crt"), ("", "--hosts")])
-def test_one_server_that_refuses_the_client_is_not_blamed_on_its_address(cause, advised):
-    """It has missed a step of the replacement, and its links to its peers are still open."""
+def test_an_unknown_ca_error_from_one_server_gives_advice_about_ca_crt(cause, advised):
+    """That server has missed a step of the CA's replacement, and its peer links are still open."""
     members = [{"id": n, "client": f"s{n}:1", "voter": True, "reachable": True} for n in (1, 2, 3)]
     status = {"leader": 1, "term": 1, "members": members}
     answers = [

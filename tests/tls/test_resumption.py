@@ -45,8 +45,12 @@ def visit(port, context, session):
     ("listener", "auth"),
     [("client", "required"), ("client", "optional"), ("http", "required"), ("peer", "required")],
 )
-async def test_an_offered_session_keeps_its_identity_until_revoked(pki, listener, auth, version):
-    """A resumed TLS 1.2 connection had no identity, and was let in after a revocation."""
+async def test_a_client_that_offers_a_tls_session_keeps_its_identity_until_revoked(
+    pki, listener, auth, version
+):
+    """A resumed TLS 1.2 connection would have no identity, and would be accepted after a
+    revocation.
+    """
     cert_dir, holder = pki.server(1), pki.server(2)
     tls = ServerTls(configured(cert_dir, client_auth=auth))
     context = tls_context(holder)
@@ -65,7 +69,7 @@ async def test_an_offered_session_keeps_its_identity_until_revoked(pki, listener
 
 
 async def test_a_handshake_without_a_verified_chain_is_refused(pki, monkeypatch):
-    """Should OpenSSL ever resume a session all the same, its client must not be let in."""
+    """If OpenSSL ever resumes a session despite the settings, its client must be rejected."""
     monkeypatch.setattr(TlsStream, "verified_chain", lambda _: [])
     tls = ServerTls(configured(pki.server()))
     async with listening(tls, "client") as port:
@@ -73,8 +77,8 @@ async def test_a_handshake_without_a_verified_chain_is_refused(pki, monkeypatch)
     assert tls.status()["failures"]["client"] == {"no_certificate": 1}
 
 
-async def test_a_session_in_a_split_hello_is_not_resumed_across_a_reload(pki):
-    """The whole ClientHello must reach the second context, which is new by then."""
+async def test_a_session_is_not_resumed_if_a_reload_happens_in_the_middle_of_the_client_hello(pki):
+    """The whole ClientHello must reach the second TLS context, which the reload has replaced."""
     cert_dir = pki.server()
     tls, context = ServerTls(configured(cert_dir)), tls_context(pki.client())
     context.maximum_version = ssl.TLSVersion.TLSv1_2

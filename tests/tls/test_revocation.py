@@ -26,8 +26,10 @@ from tests.support.tls.serving import HOST, Echo, connect, is_served, listening
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("listener", "encoding"), [("client", "PEM"), ("peer", "DER")])
-async def test_a_new_list_closes_and_refuses_only_what_it_names(pki, listener, encoding):
-    """Even while the server's own files cannot be loaded."""
+async def test_a_new_crl_disconnects_and_rejects_only_the_revoked_certificates(
+    pki, listener, encoding
+):
+    """The CRL applies even while the server's key file cannot be loaded."""
     cert_dir, stolen, good = pki.server(1), pki.server(2), pki.server(3)
     tls = ServerTls(configured(cert_dir))
     async with listening(tls, listener) as port:
@@ -43,8 +45,7 @@ async def test_a_new_list_closes_and_refuses_only_what_it_names(pki, listener, e
     assert tls.status()["failures"][listener] == {"revoked": 1}
 
 
-async def test_status_tells_a_revoked_client_what_happened(pki):
-    """It printed the address twice, and advised starting the servers."""
+async def test_status_reports_a_revoked_client_certificate_and_advises_a_new_one(pki):
     cert_dir, eve = pki.server(), pki.client("eve")
     (cert_dir / "ca.crl").write_bytes(crl(pki, eve))
     async with listening(ServerTls(configured(cert_dir)), "client") as port:
@@ -58,8 +59,10 @@ async def test_status_tells_a_revoked_client_what_happened(pki):
     assert "start" not in " ".join(found.advice)
 
 
-async def test_a_revoked_peer_is_dropped_and_not_dialled_again(pki):
-    """Not in plaintext either. The revoked server reports it, and does not start again."""
+async def test_a_revoked_peer_is_disconnected_and_reconnecting_to_it_fails(pki):
+    """There is no fallback to plaintext. The revoked server reports the error, and refuses to
+    restart.
+    """
     cert_dirs = pki.server(1), pki.server(2)
     one, two = (ServerTls(configured(cert_dirs[n - 1], n, mode="optional")) for n in (1, 2))
     async with listening(two, "peer") as port:
@@ -84,7 +87,7 @@ def _ca(subject, key, issuer, issuer_key, now):
     )
 
 
-async def test_an_outdated_list_revokes_an_intermediate_ca(pki):
+async def test_an_expired_crl_still_revokes_an_intermediate_ca(pki):
     """The server knows this CA only from the client's chain."""
     keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(2)]
     names = [x509.Name.from_rfc4514_string(f"CN={name}") for name in ("root", "middle")]
@@ -107,8 +110,10 @@ async def test_an_outdated_list_revokes_an_intermediate_ca(pki):
         assert await is_served(await connect(port, pki.client("bob")))
 
 
-async def test_a_revoked_ca_above_a_trusted_one_is_found(pki):
-    """The verified chain ends at the first CA that is in ca.crt, so the rest went unchecked."""
+async def test_a_client_is_rejected_if_a_ca_above_its_trusted_ca_is_revoked(pki):
+    """The verified chain ends at the first CA in ca.crt, so the CAs above it need a
+    separate check.
+    """
     root, upper, lower = map(Party, ("root", "upper", "lower"))
     cert_dir, alice = pki.server(), pki.directory / "alice"
     lower.client(alice, pki)
@@ -123,8 +128,9 @@ async def test_a_revoked_ca_above_a_trusted_one_is_found(pki):
 
 
 @pytest.mark.slow
-async def test_a_faulty_file_leaves_the_previous_lists_in_force(pki, tmp_path):
-    """At startup it is an error."""
+async def test_a_faulty_crl_file_keeps_the_previous_crls_on_reload_and_fails_at_startup(
+    pki, tmp_path
+):
     file, good = tmp_path / "lists.pem", crl(pki, pki.client())
     other = Pki(pki.directory)
     file.write_bytes(b"\xef\xbb\xbf# lists\r\n" + (crl(other) + good).replace(b"\n", b"\r\n"))

@@ -27,7 +27,7 @@ def openssl(command, *arguments):
         '/O=A, B; "C" <D>/OU=  team #1  /CN=DOMAIN\\\\41',
     ],
 )
-def test_what_openssl_prints_matches_the_certificate(tmp_path, subject):
+def test_a_subject_printed_by_openssl_normalizes_to_the_certificates_subject(tmp_path, subject):
     file = tmp_path / "tls.crt"
     files = ("-keyout", tmp_path / "tls.key", "-out", file)
     openssl("req -x509 -newkey ed25519 -nodes -utf8 -subj", subject, *files)

@@ -1,4 +1,4 @@
-"""A secured cluster warns of its clients' expiring certificates, and not while all is well."""
+"""A secured cluster warns about expiring client certificates, and gives no false warnings."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ class Secured(Cluster):
         return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
 
     def findings(self, *options, hosts=None):
-        """Other checks depend on the machine."""
+        """The doctor's findings about certificates and credentials. Others depend on the
+        machine.
+        """
         results = self.coord("doctor", *options, hosts=hosts)["results"]
         ours = [it for it in results if it["check"] in ("certificates", "credentials")]
         return sorted(it["message"].partition(" at ")[0] for it in ours if it["level"] != "ok")
@@ -100,7 +102,7 @@ def test_commands_on_the_local_socket_are_not_taken_for_plaintext_clients(cluste
 
 
 @pytest.mark.needs("promtool")
-def test_only_expiring_credentials_are_reported_and_only_operators_see_whose(cluster, pki):
+def test_only_expiring_credentials_are_reported_and_only_operators_see_their_subjects(cluster, pki):
     daily, host = pki.client("daily", days=1), cluster[2].client
     cluster.coord("user", "add", "app", "--certificate", "CN=app")
     native, http = (cluster.coord("token", "create", "app", "--ttl", it) for it in ("20d", "1d"))
