@@ -94,27 +94,29 @@ def _findings(check, *patterns):
 
 
 @pytest.mark.slow
-def test_messages_use_the_shared_wording():
-    """After a file-level restore, each server said to empty its directory."""
+def test_messages_that_advise_discarding_data_use_the_safe_advice_module():
+    """After a file-level restore, every server could otherwise advise emptying its directory."""
     assert not _findings(unsafe_in_code, "coord/**/*.py", "deploy/helm/**/*.py")
 
 
 @pytest.mark.slow
 def test_the_manual_the_chart_and_the_web_ui_have_the_safeguards():
-    """These cannot call the shared wording, so they must say the same."""
+    """These cannot call ``safe_advice``, so their text must state the safeguards itself."""
     manual = ("README.md", "docs/guide/*.md", "docs/operations/*.md", "docs/reference/*.md")
     deployment = ("deploy/**/*.yaml", "deploy/**/*.yml")
     assert not _findings(unsafe_in_prose, *manual, *deployment, "coord/server/http/ui/**/*.js")
 
 
-def test_no_page_renames_a_data_directory():
-    """The second time, ``mv`` put it inside the first one, and it fails on a mount point."""
+def test_no_page_advises_renaming_a_data_directory_with_mv():
+    """A second ``mv`` would put the directory inside the first one, and ``mv`` fails on a mount
+    point.
+    """
     renames = re.compile(r"\bmv (?:-\w+ )?(?:/var/lib/coord|data|node)/? .*")
     assert not _findings(renames.findall, "README.md", "docs/**/*.md", "docker-compose.yml")
 
 
-def test_the_shared_wording_has_the_safeguards():
-    """It also keeps servers that all follow it from forming an empty cluster."""
+def test_the_rejoin_empty_advice_has_the_safeguards():
+    """Its ``--join`` keeps servers that all follow the advice from forming an empty cluster."""
     advice = safe_advice.rejoin_empty()
 
     assert GIVES_UP.search(advice)
@@ -138,13 +140,13 @@ def test_the_shared_wording_has_the_safeguards():
         "run coord repair --dir data --force",
     ],
 )
-def test_unsafe_advice_is_found(advice):
-    """The checks can fail, also if the safeguards come too late."""
+def test_the_checks_detect_unsafe_advice(advice):
+    """Safeguards that come after the advice do not count."""
     assert unsafe_in_code(f"raise Error(f'{{cause}}: ' {advice!r})")
     assert unsafe_in_prose(f"{advice}. Use `coord restore` or a healthy majority. Move it aside.")
 
 
-def test_the_shared_wording_does_not_excuse_deleting():
+def test_advice_to_delete_data_is_unsafe_even_with_the_majority_check():
     """A majority can be lost a moment after the check."""
     assert unsafe_in_code("if_majority_holds_data('delete the data directory')")
     assert not unsafe_in_code("if_majority_holds_data('move the data directory aside')")

@@ -1,6 +1,6 @@
-"""The shape of the code as tests: layers, sizes, banned calls, exports, docstrings, dependencies.
+"""Rules for the code base: layers, sizes, banned calls, exports, docstrings and dependencies.
 
-A rule here names what to do instead, so that a failure reads as advice.
+A rule's failure message says what to do instead.
 """
 
 from __future__ import annotations
@@ -99,15 +99,14 @@ def _calls(path: Path) -> Iterator[tuple[ast.Call, str]]:
 
 
 def _none(offenders: list[str], advice: str) -> None:
-    """Fail with every offender at once: nobody wants to find them one by one."""
+    """Fail with the list of all offenders, if there are any."""
     assert not offenders, f"{advice}:\n  " + "\n  ".join(offenders)
 
 
 # --- layers -------------------------------------------------------------------------------------
 
 
-def test_import_contracts() -> None:
-    """Every import goes down the layers that .importlinter declares, new packages included."""
+def test_imports_follow_the_layers_in_importlinter() -> None:
     run = subprocess.run(
         [
             sys.executable,
@@ -159,7 +158,7 @@ def _suite(parts):
 
 
 def test_suites_share_code_through_support():
-    """Only whole-system suites import other suites, and those imports go one way."""
+    """Only the suites in tests/system may import other suites, and without cycles."""
     imported, offenders = defaultdict(set), []
     for path in _sources("tests"):
         own = _suite(path.relative_to(ROOT / "tests").parts)
@@ -175,8 +174,8 @@ def test_suites_share_code_through_support():
     graphlib.TopologicalSorter(imported).prepare()  # Raises CycleError.
 
 
-def test_suites_mirror_the_source():
-    """Each directory in ``tests`` has the name of what it tests, or is one of the two others."""
+def test_test_directories_are_named_after_source_directories():
+    """The exceptions are ``support`` and ``system``."""
     mirrored = {path.name for path in (*ROOT.iterdir(), *(ROOT / "coord").iterdir())}
     mirrored |= {"jepsen_lite", "compose"}  # jepsen-lite/ and docker-compose.yml
     suites = {path.relative_to(ROOT).parts[1] for path in (ROOT / "tests").glob("*/**/*.py")}
@@ -218,8 +217,8 @@ def test_client_import_stays_light() -> None:
     assert len(added) <= 90, sorted(added)
 
 
-def test_command_line_starts_light() -> None:
-    """The command's entry point loads click alone: no asyncio extras, rich, lmdb or aiohttp."""
+def test_the_cli_entry_point_imports_no_third_party_package_but_click() -> None:
+    """It does not import the server or the client library either."""
     added = _modules_after("import coord.cli.main")
 
     assert _foreign(added) <= {"click"}
@@ -240,7 +239,7 @@ def _code_lines(path, function):
 
 
 def test_functions_are_short() -> None:
-    """No function has more than 70 lines of code. Explanations may be as long as they need."""
+    """No function has more than 70 lines, not counting docstrings and comments."""
     offenders = [
         f"{_where(path, node)}: {node.name} has {length} lines"
         for path in _sources(*FOLDERS)
@@ -262,8 +261,8 @@ def _complexity(function):
     )
 
 
-def test_the_rules_that_give_advice_have_few_branches() -> None:
-    """The limit on lines can be met by packing."""
+def test_functions_in_coord_health_have_limited_cyclomatic_complexity() -> None:
+    """The limit on lines alone could be met by writing denser code."""
     offenders = [
         f"{_where(path, node)}: {node.name} has a complexity of {found}"
         for path in _sources("coord/health")
@@ -343,8 +342,8 @@ APP_MAY_ASSIGN: Final = {
 }
 
 
-def test_the_app_assigns_no_hooks() -> None:
-    """An object is complete when it is constructed: `coord.app` sets no attribute of another."""
+def test_coord_app_sets_no_attributes_on_other_objects() -> None:
+    """An object must be complete when it is constructed."""
     offenders = [
         f"{_where(path, node)}: {ast.unparse(node)}"
         for path in _sources("coord/app")
@@ -359,8 +358,8 @@ def test_the_app_assigns_no_hooks() -> None:
 
 
 def _is_print_allowed(path: Path) -> bool:
-    """Commands talk to a terminal, and a node tells its supervisor that it is ready; everything
-    below them returns values or logs.
+    """Commands print to a terminal, and a server prints its readiness for its supervisor. All other
+    code returns values or logs.
     """
     top = path.relative_to(ROOT).parts[:2]
     return top in {("coord", "cli"), ("coord", "app")} or path.name == "__main__.py"
@@ -394,8 +393,8 @@ def _swallows(handler: ast.ExceptHandler) -> bool:
     )
 
 
-def test_no_error_is_swallowed() -> None:
-    """A failed assertion is an Exception: no handler of everything may drop one silently."""
+def test_no_catch_all_handler_silently_drops_an_exception() -> None:
+    """AssertionError is an Exception, so such a handler would hide failed assertions."""
     offenders = [
         _where(path, node)
         for path in _sources(*FOLDERS)
@@ -406,8 +405,8 @@ def test_no_error_is_swallowed() -> None:
     _none(offenders, "catch what is expected, let the rest end the process")
 
 
-def test_assertions_stay_on() -> None:
-    """`python -O` would remove the product's assertions, so the command refuses to start."""
+def test_the_command_refuses_to_start_if_assertions_are_disabled() -> None:
+    """`python -O` would remove the product's assertions."""
     run = subprocess.run(
         [sys.executable, "-O", "-m", "coord", "version"],
         cwd=ROOT,
@@ -434,8 +433,10 @@ def _changed(node: ast.AST) -> str:
     return _dotted(node.value) if isinstance(node, ast.Attribute) and node.attr in _MUTATORS else ""
 
 
-def test_only_a_connection_changes_its_state() -> None:
-    """Its invariants can be checked in one file. A connection is always named ``conn``."""
+def test_only_the_connection_class_modifies_a_connections_fields() -> None:
+    """Its invariants can then be checked in one file. The check relies on the variable name
+    ``conn``.
+    """
     offenders = [
         _where(path, node)
         for path in _sources("coord/node", "coord/server", "coord/app")
@@ -449,8 +450,8 @@ def test_only_a_connection_changes_its_state() -> None:
 # --- writing ------------------------------------------------------------------------------------
 
 
-def test_every_module_says_what_it_is() -> None:
-    """Each module starts with a docstring, and with postponed annotations if it has code."""
+def test_every_module_has_a_docstring_and_postponed_annotations() -> None:
+    """A module without code needs only the docstring."""
     offenders = []
     for path in _sources(*FOLDERS):
         tree = _tree(path)
@@ -484,8 +485,9 @@ MACHINE_PATHS: Final = re.compile(r"(?<![\w.])/([w]ork|[r]oot|[h]ome/\w+|[f]arm|
         pytest.param(MACHINE_PATHS, "no path of one machine in the product", id="paths"),
     ],
 )
-def test_nothing_is_left_behind(pattern: re.Pattern[str], advice: str) -> None:
-    """No unfinished-work marker and no path of somebody's machine is in the tree."""
+def test_no_file_has_an_unfinished_work_marker_or_a_machine_specific_path(
+    pattern: re.Pattern[str], advice: str
+) -> None:
     offenders = [
         f"{_where(path)}:{number}: {line.strip()[:80]}"
         for path in _text_files()
@@ -529,7 +531,9 @@ def _imported(tree: ast.Module) -> set[str]:
 
 @pytest.mark.parametrize("package", PUBLIC_PACKAGES)
 def test_exports_are_complete_and_sorted(package: str) -> None:
-    """A package's `__all__` lists, in order, exactly the names that its `__init__` takes in."""
+    """A package's `__all__` is sorted, and has every public name that its `__init__` imports or
+    defines.
+    """
     path = ROOT / package / "__init__.py"
     tree = _tree(path)
     exports = _exports(tree)
@@ -565,8 +569,7 @@ def _requirements() -> list[Requirement]:
     return [req for line in lines if (req := Requirement(line)).name != "coord"]
 
 
-def test_dependencies_are_bounded() -> None:
-    """Every dependency names the oldest version that works and a bound above."""
+def test_every_dependency_has_a_lower_and_an_upper_bound() -> None:
     offenders = [
         str(req)
         for req in _requirements()
@@ -576,8 +579,7 @@ def test_dependencies_are_bounded() -> None:
     _none(offenders, "bound these on both sides")
 
 
-def test_constraints_pin_what_is_declared() -> None:
-    """constraints.txt pins each declared dependency to one version within its bounds."""
+def test_constraints_txt_pins_each_dependency_within_its_bounds() -> None:
     lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
     pins = {
         canonicalize_name(name): version
@@ -592,8 +594,7 @@ def test_constraints_pin_what_is_declared() -> None:
     _none(offenders, "pin these in constraints.txt")
 
 
-def test_base_install_is_msgpack_alone() -> None:
-    """Installing coord without extras brings the client and one dependency."""
+def test_msgpack_is_the_only_dependency_without_extras() -> None:
     base = _project()["dependencies"]
     assert isinstance(base, list)
 

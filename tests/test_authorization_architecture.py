@@ -51,7 +51,7 @@ def _used(path):
             yield node.attr
 
 
-def test_nothing_else_evaluates_acls():
+def test_only_the_authorization_modules_evaluate_acls():
     """No other module matches an ACL, reads its permission bits or looks for the superuser."""
     offenders = {
         f"{path.relative_to(ROOT)}: {name}"
@@ -115,5 +115,5 @@ def test_handlers_have_no_unchecked_access_to_the_tree():
         "changes._changed",
     ],
 )
-def test_an_unchecked_access_is_recognized(source):
+def test_the_check_detects_unchecked_access_to_the_tree(source):
     assert list(_unchecked(source))
