@@ -9,8 +9,10 @@ import socket
 from coord.server.accepting import Accepting
 
 
-async def test_a_backlog_is_accepted_in_slices():
-    """Accepting thousands at once stalled the server and took the descriptors kept for storage."""
+async def test_a_backlog_is_accepted_a_few_connections_per_event_loop_iteration():
+    """Accepting thousands at once would stall the server and use up the file descriptors that are
+    reserved for storage.
+    """
     made = []
 
     class Refusing(asyncio.Protocol):

@@ -48,8 +48,7 @@ def _replace_write(monkeypatch, path, replacement):
     monkeypatch.setattr(os, "write", write)
 
 
-def test_text_stays_text(sink, path):
-    """A record is one line without control characters, in a file that only its owner can read."""
+def test_a_record_is_one_escaped_line_in_a_file_that_only_its_owner_can_read(sink, path):
     text = '/é\n{"op": "forged"}\x1b[2J\u2028\u202e\ud800'
     sink.write({"op": text})
     sink.close()
@@ -59,8 +58,7 @@ def test_text_stays_text(sink, path):
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_rotation(sink, path):
-    """The log follows a rename, a deletion and a truncation, without a signal."""
+def test_the_log_follows_a_rename_deletion_or_truncation_without_a_signal(sink, path):
     _write(sink, "first")
     old = path.rename(path.with_suffix(".1"))
     _write(sink, "second")
@@ -80,7 +78,7 @@ def test_a_failed_reopen_keeps_the_renamed_file(sink, path, caplog):
     assert "cannot reopen the audit log" in caplog.text
 
 
-def test_a_stuck_disk_blocks_nobody(sink, path, monkeypatch, caplog):
+def test_a_stuck_disk_drops_records_instead_of_blocking_the_caller(sink, path, monkeypatch, caplog):
     """Records beyond the queue's size are dropped, counted and reported in the file."""
     is_stuck, may_continue = threading.Event(), threading.Event()
 
@@ -103,9 +101,9 @@ def test_a_stuck_disk_blocks_nobody(sink, path, monkeypatch, caplog):
     assert caplog.text.count("audit records are being dropped") == 1
 
 
-def test_a_full_disk(sink, path, monkeypatch):
-    """After a partial write, later records start on a line of their own."""
-
+def test_after_a_partial_write_on_a_full_disk_the_next_record_starts_a_new_line(
+    sink, path, monkeypatch
+):
     def full(real, fd, data):
         if os.fstat(fd).st_size:
             raise OSError(errno.ENOSPC, "No space left on device")

@@ -13,8 +13,8 @@ import coord.server
 INTERNALS = {"admin", "driver", "forwarder", "housekeeping", "liveness", "raft", "store"}
 
 
-def test_no_module_reaches_into_the_core():
-    """Add a method to NodeAccess instead."""
+def test_no_server_module_accesses_node_internals_directly():
+    """If this test fails, add a method to NodeAccess."""
     sources = list(Path(coord.server.__file__).parent.rglob("*.py"))
     assert sources
     assert not [

@@ -1,4 +1,4 @@
-"""A connection that the node ends is gone soon, whether its client reads what is left or not."""
+"""A closing connection is dropped after a timeout if the client does not read its output."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ PATIENCE_S = 120
 
 
 class WordServer:
-    """A listener whose every word has an answer that no socket's buffers hold."""
+    """A listener whose reply to every four-letter word is larger than the socket buffers."""
 
     def __init__(self) -> None:
         self.closed = asyncio.Event()
         self.scheduler = Scheduler(NodeLoop(asyncio.get_running_loop()), lambda: 0)
         self.reports = JobQueue(self.scheduler)
         self.listener = ClientListener(
-            self,  # type: ignore[arg-type]  # a gateway that nobody gets as far as
+            self,  # type: ignore[arg-type]  # a gateway that no client reaches
             connections_max=10,
             per_address_max=10,
             before_input=lambda: None,
@@ -37,7 +37,7 @@ class WordServer:
         )
 
     async def client(self) -> socket.socket:
-        """Somebody who has asked and reads nothing by itself."""
+        """A socket that has sent ``stat`` and has not read the reply."""
         bound = socket.socket()
         bound.bind(("127.0.0.1", 0))
         await self.listener.start(bound)
@@ -52,7 +52,7 @@ class WordServer:
 
 @pytest.fixture
 async def server() -> AsyncIterator[WordServer]:
-    """Open."""
+    """A WordServer that is stopped after the test."""
     made = WordServer()
     yield made
     made.listener.stop_accepting()
@@ -67,10 +67,10 @@ async def received(asking: socket.socket) -> int:
     return count
 
 
-async def test_a_client_that_does_not_read_its_answer_loses_it(
+async def test_a_client_that_does_not_read_its_reply_is_dropped_after_the_linger_time(
     server: WordServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would keep a connection, and megabytes, for as long as it likes."""
+    """Otherwise it could hold a connection and megabytes of output indefinitely."""
     monkeypatch.setattr(connection, "LINGER_MS", 50)
     asking = await server.client()
     async with asyncio.timeout(PATIENCE_S):
@@ -82,10 +82,9 @@ async def test_a_client_that_does_not_read_its_answer_loses_it(
 
 
 @pytest.mark.slow
-async def test_a_client_that_reads_gets_all_of_its_answer(
+async def test_a_client_that_reads_gets_the_whole_reply_before_the_close(
     server: WordServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Then the connection ends."""
     monkeypatch.setattr(connection, "LINGER_MS", PATIENCE_S * 1_000)
     with await server.client() as asking:
         assert await received(asking) == len(ANSWER)
@@ -94,7 +93,9 @@ async def test_a_client_that_reads_gets_all_of_its_answer(
 
 
 async def test_a_client_that_half_closes_and_does_not_read_is_dropped(monkeypatch):
-    """The loop began the close without a time limit, so the socket and its output stayed."""
+    """After EOF, the event loop's own close would wait without a timeout for the output
+    to drain.
+    """
     monkeypatch.setattr(connection, "LINGER_MS", 50)
     closed = asyncio.Event()
     link = connection.ClientConnection(None, set(), lambda _: closed.set())

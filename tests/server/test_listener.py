@@ -1,4 +1,4 @@
-"""The client port: limits, counting, and who is told to go."""
+"""The client port's listener: connection limits, counters and shutdown."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from coord.server.listener import ClientListener
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 
 OPENING = b"\x89CORD\r\n\x01"
-"""What a native client says first."""
+"""The first bytes that a native client sends."""
 
 
 class Front:
-    """A listener on loopback over a gateway that only notes what reaches it."""
+    """A listener on loopback, with a fake gateway that records its calls."""
 
     def __init__(self, connections_max: int = 10, per_address_max: int = 10) -> None:
         self.heard: list[str] = []
@@ -74,7 +74,7 @@ class Front:
 
 @pytest.fixture
 async def front() -> AsyncIterator[Front]:
-    """A listener with room for ten."""
+    """A listener with a limit of ten connections."""
     made = Front()
     await made.start()
     yield made
@@ -83,7 +83,7 @@ async def front() -> AsyncIterator[Front]:
 
 
 async def refused(front: Front) -> bool:
-    """Whether one more client is turned away."""
+    """Whether one more connection is refused."""
     reader, writer = await asyncio.open_connection(*front.address)
     try:
         data = await reader.read(1)
@@ -100,8 +100,10 @@ async def gone(writer: asyncio.StreamWriter) -> None:
     await writer.wait_closed()
 
 
-async def test_a_stall_is_looked_for_before_input_is_handled(front: Front) -> None:
-    """The check comes first, the gateway second."""
+async def test_the_before_input_callback_runs_before_the_gateway_sees_a_connection(
+    front: Front,
+) -> None:
+    """The callback detects whether the server process was stalled."""
     writer = await front.client()
     await front.hears("open")
 
@@ -109,8 +111,9 @@ async def test_a_stall_is_looked_for_before_input_is_handled(front: Front) -> No
     await gone(writer)
 
 
-async def test_clients_are_counted_in_and_out(front: Front) -> None:
-    """A client that leaves makes room."""
+async def test_connection_counts_rise_and_fall_as_clients_connect_and_disconnect(
+    front: Front,
+) -> None:
     writers = [await front.client() for _ in range(3)]
     await front.hears("open", 3)
     assert front.listener.connections == front.listener.connections_of_busiest_address == 3
@@ -123,8 +126,9 @@ async def test_clients_are_counted_in_and_out(front: Front) -> None:
 
 
 @pytest.mark.parametrize("limits", [(2, 10), (10, 2)], ids=["in-all", "per-address"])
-async def test_one_connection_too_many_is_closed(limits: tuple[int, int]) -> None:
-    """Those within the limit are not disturbed, and a slot that is freed can be taken."""
+async def test_a_connection_above_the_limit_is_closed_and_a_freed_slot_is_reused(
+    limits: tuple[int, int],
+) -> None:
     front = Front(*limits)
     await front.start()
     first, second = await front.client(), await front.client()
@@ -144,8 +148,7 @@ async def test_one_connection_too_many_is_closed(limits: tuple[int, int]) -> Non
     assert await front.listener.wait_empty(5)
 
 
-async def test_a_refused_client_is_not_counted_when_it_leaves() -> None:
-    """The count never falls below those let in."""
+async def test_a_refused_connection_does_not_change_the_connection_count() -> None:
     front = Front(1, 1)
     await front.start()
     writer = await front.client()
@@ -160,8 +163,7 @@ async def test_a_refused_client_is_not_counted_when_it_leaves() -> None:
     assert front.listener.connections == 0
 
 
-async def test_draining_ends_when_the_last_client_has_gone(front: Front) -> None:
-    """Nobody connected: at once. Somebody stays: false after the time given."""
+async def test_wait_empty_returns_true_only_when_no_client_is_connected(front: Front) -> None:
     assert await front.listener.wait_empty(0)
     writer = await front.client()
     await front.hears("open")
@@ -173,8 +175,7 @@ async def test_draining_ends_when_the_last_client_has_gone(front: Front) -> None
     await gone(writer)
 
 
-async def test_a_listener_that_stops_accepting_refuses_new_clients(front: Front) -> None:
-    """Those connected stay."""
+async def test_stop_accepting_refuses_new_clients_and_keeps_existing_ones(front: Front) -> None:
     writer = await front.client()
     await front.hears("open")
     front.listener.stop_accepting()
@@ -186,7 +187,7 @@ async def test_a_listener_that_stops_accepting_refuses_new_clients(front: Front)
 
 
 async def test_a_connection_accepted_just_before_the_stop_is_dropped(front: Front) -> None:
-    """Its first request was served after the store had been closed."""
+    """Otherwise its first request would be served after the store had been closed."""
     with socket.create_connection(front.address) as client:
         client.sendall(OPENING)
         client.setblocking(False)
@@ -201,8 +202,12 @@ async def test_a_connection_accepted_just_before_the_stop_is_dropped(front: Fron
 
 @pytest.mark.parametrize("is_crowded", [False, True])
 @pytest.mark.parametrize("ending", ["eof", "reset", "close", "abort"])
-async def test_the_gateway_learns_which_side_has_closed(front, monkeypatch, ending, is_crowded):
-    """Only the client's close may end its session early. A crowded server reads sockets itself."""
+async def test_closed_by_client_is_called_only_if_the_client_closed_the_connection(
+    front, monkeypatch, ending, is_crowded
+):
+    """Only a close by the client may end its session early. With many connections, the server reads
+    sockets through its ``ReadQueue``, so both paths are tested.
+    """
     if is_crowded:
         monkeypatch.setattr(read_queue, "DIRECT_MAX", 0)
     with socket.create_connection(front.address) as client:

@@ -1,4 +1,4 @@
-"""Whoever does not say who it is in time is given up, oldest first; one timer serves all."""
+"""``Newcomers`` uses one timer to time out connections that send no handshake."""
 
 from __future__ import annotations
 
@@ -12,19 +12,18 @@ TIMEOUT_MS = 20
 
 
 class Caller:
-    """Someone new."""
+    """A fake new connection."""
 
     def __init__(self, name: str, given_up: list[str]) -> None:
         self.name = name
         self._given_up = given_up
 
     def give_up(self) -> None:
-        """Too late."""
+        """Record the timeout."""
         self._given_up.append(self.name)
 
 
-async def test_the_silent_are_given_up_oldest_first() -> None:
-    """Each once; those who spoke or left are not."""
+async def test_connections_time_out_oldest_first_unless_they_were_discarded() -> None:
     newcomers, given_up = Newcomers(TIMEOUT_MS), list[str]()
     first, spoke, last = (Caller(name, given_up) for name in ("first", "spoke", "last"))
     newcomers.add(first)
@@ -41,8 +40,7 @@ async def test_the_silent_are_given_up_oldest_first() -> None:
 
 
 @pytest.mark.slow
-async def test_nobody_is_given_up_early() -> None:
-    """The timer of an older one, long gone, does not count for who came later."""
+async def test_the_timer_of_a_discarded_connection_does_not_time_out_a_later_one_early() -> None:
     timeout_ms = 20 * TIMEOUT_MS  # A busy machine must not sleep for so long.
     newcomers, given_up = Newcomers(timeout_ms), list[str]()
     loop = asyncio.get_running_loop()
@@ -57,12 +55,11 @@ async def test_nobody_is_given_up_early() -> None:
         await asyncio.sleep(0)
 
     assert given_up == ["late"]
-    # Added as the product adds: a difference of two times can round to less than the timeout.
+    # Add as Newcomers does: a difference of two times can round to less than the timeout.
     assert loop.time() >= came_s + timeout_ms / 1_000
 
 
-async def test_the_timer_runs_again_for_who_comes_after_everyone_left() -> None:
-    """Nobody is forgotten."""
+async def test_the_timer_restarts_for_a_connection_added_after_all_others_timed_out() -> None:
     newcomers, given_up = Newcomers(TIMEOUT_MS), list[str]()
     newcomers.add(Caller("one", given_up))
     while not given_up:

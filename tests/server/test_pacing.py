@@ -86,7 +86,7 @@ def decoded(single):
 
 
 @pytest.mark.slow
-async def test_a_flood_is_decoded_in_slices_and_others_do_not_wait_for_it(single):
+async def test_a_flood_of_requests_is_decoded_in_slices_and_does_not_block_other_clients(single):
     """One read can hold ten thousand requests. None is lost or reordered."""
     floods, other = [Socket(single) for _ in range(3)], Socket(single)
     single.hands.step_ms = 1
@@ -109,8 +109,8 @@ async def test_a_flood_is_decoded_in_slices_and_others_do_not_wait_for_it(single
         assert socket.is_reading
 
 
-async def test_input_that_arrives_after_the_pause_keeps_its_order(single):
-    """A TLS stream delivers what it has already decrypted, which may be a short read."""
+async def test_input_that_arrives_while_reading_is_paused_keeps_its_order(single):
+    """A paused TLS stream still delivers the data that it has already decrypted."""
     socket = Socket(single)
     use_up_time(single)
     socket.send(*[get("/", 2)] * 1_000)
@@ -127,7 +127,7 @@ async def test_input_that_arrives_after_the_pause_keeps_its_order(single):
 @pytest.mark.parametrize("is_busy", [False, True])
 @pytest.mark.parametrize("size", [KIB, 5 * KIB, 10 * KIB])
 async def test_a_long_first_read_is_decoded_whole_and_in_order(single, size, is_busy):
-    """A client that sent a long login with its handshake got no answer."""
+    """A client may send a long auth request together with its handshake."""
     requests = [rq.Auth("digest", b"a:" + b"x" * size), rq.Connect(0, b"", 60_000, 0, "test")]
     frames = [encode_request(xid, it, 0, 0) for xid, it in enumerate(requests, 1)]
     if is_busy:
@@ -153,8 +153,8 @@ async def test_the_end_of_decoding_does_not_undo_a_pause_by_the_gateway(single):
     assert socket.is_reading
 
 
-async def test_a_short_read_is_decoded_when_no_time_is_left(single):
-    """So a heartbeat never waits. Longer input waits for its turn."""
+async def test_short_input_is_decoded_at_once_even_if_the_time_slice_is_used_up(single):
+    """A heartbeat therefore never waits, while longer input is deferred."""
     beating, reading = Socket(single), Socket(single)
     use_up_time(single)
     reading.send(*[get("/", 2)] * 100)
@@ -164,8 +164,8 @@ async def test_a_short_read_is_decoded_when_no_time_is_left(single):
 
 
 @pytest.mark.parametrize("size", [10 * MIB, 100 * KIB])
-async def test_the_slowest_reader_is_closed_when_all_hold_too_much(single, size):
-    """Buffers that are too small to congest a socket count too. One that has drained does not."""
+async def test_the_slowest_reader_is_closed_when_total_output_exceeds_the_limit(single, size):
+    """Buffers that are too small to congest a socket count too, but drained buffers do not."""
     shared = Shared(output_bytes_max=size * 5 // 2)
     sockets = [Socket(single, shared) for _ in range(4)]
     for socket in sockets:
@@ -178,8 +178,10 @@ async def test_the_slowest_reader_is_closed_when_all_hold_too_much(single, size)
 
 
 @pytest.mark.parametrize("piece", [1_000, 100_000])
-async def test_the_slowest_sender_is_closed_when_all_hold_too_much(single, piece, caplog):
-    """Unfinished requests used to be bounded only per connection. A finished one does not count."""
+async def test_the_slowest_sender_is_closed_when_total_input_exceeds_the_limit(
+    single, piece, caplog
+):
+    """Only incomplete requests count towards the limit."""
     shared = Shared(input_bytes_max=250_000)
     sockets = [Socket(single, shared) for _ in range(4)]
     frame = encode_request(1, rq.Set("/", bytes(100_000), -1), 1, 0)
@@ -194,8 +196,8 @@ async def test_the_slowest_sender_is_closed_when_all_hold_too_much(single, piece
     assert "limits.input_bytes_max" in caplog.records[-1].why
 
 
-async def test_a_session_is_closed_on_a_busy_server_if_its_client_hangs_up_at_once(single):
-    """Its ephemeral znodes must not stay until the timeout."""
+async def test_a_busy_server_applies_a_close_request_that_is_followed_by_a_disconnect(single):
+    """The session's ephemeral znodes must not stay until the timeout."""
     (socket,) = with_sessions(single, 1)
     socket.paced.data_received(encode_request(2, rq.Create("/e", b"", OPEN, 1, 0), 1, 0))
     single.run()
@@ -208,8 +210,8 @@ async def test_a_session_is_closed_on_a_busy_server_if_its_client_hangs_up_at_on
     assert single.node.reader.stat("/e") is None
 
 
-async def test_a_handshake_that_waits_for_its_turn_is_not_timed_out(single):
-    """On a busy server, reconnecting clients were closed as if they had sent nothing."""
+async def test_the_handshake_timeout_spares_a_connection_with_undecoded_input(single):
+    """Otherwise a busy server would close reconnecting clients as if they had sent nothing."""
     socket = Socket(single)
     use_up_time(single)
     socket.send(*[get("/", 2)] * 100)
@@ -221,7 +223,7 @@ async def test_a_handshake_that_waits_for_its_turn_is_not_timed_out(single):
 
 
 async def test_a_long_acl_does_not_close_the_connection(single):
-    """Above 16,384 entries the frame counted as malformed, and the client resent it forever."""
+    """If a frame with so many entries counted as malformed, the client would resend it forever."""
     socket = Socket(single)
     acl = tuple(Acl(ALL, "sasl", str(number)) for number in range(17_000))
     socket.paced.data_received(encode_request(1, rq.SetAcl("/", acl, -1), 1, 0))
@@ -231,8 +233,8 @@ async def test_a_long_acl_does_not_close_the_connection(single):
     assert [reply.xid for reply in socket.replies] == [1]
 
 
-async def test_a_write_is_proposed_while_a_job_runs_alone(single):
-    """Matching the watches of a large transaction takes many iterations. A read waits for it."""
+async def test_during_an_exclusive_job_a_write_is_proposed_but_a_read_waits(single):
+    """Such a job, like matching the watches of a large transaction, can take many iterations."""
     writer, reader = with_sessions(single, 2)
     single.node.scheduler.run_alone(iter([None]), dict)
 
@@ -246,7 +248,7 @@ async def test_a_write_is_proposed_while_a_job_runs_alone(single):
 
 
 async def test_sockets_that_the_server_closes_together_are_closed_in_slices(single):
-    """Ten thousand took 300 ms. Each first gets the notice that explains the close."""
+    """Closing 10,000 at once takes 300 ms. Each client first gets a notice with the reason."""
     sockets = [Socket(single) for _ in range(600)]
     use_up_time(single)
     single.node.gateway.end_all("draining", "stopping")
@@ -275,8 +277,8 @@ class WordSocket(Socket):
         self.text += data
 
 
-async def test_four_letter_words_take_turns_and_probes_do_not(single):
-    """A hundred `dump` requests took one iteration of three seconds."""
+async def test_four_letter_words_run_one_step_per_iteration_but_ruok_is_answered_at_once(single):
+    """A hundred `dump` requests in one iteration would block the event loop for three seconds."""
     steps = []
     single.hands.step_ms = 3
 
@@ -324,8 +326,10 @@ async def test_a_heartbeat_does_not_wait_behind_its_sessions_request(single):
     assert [reply.xid for reply in last.replies] == [1, 3, 2]
 
 
-async def test_probes_are_answered_when_no_time_is_left(single):
-    """A client that waits 0.3 s for that answer reconnects, which adds to the load."""
+async def test_members_requests_are_answered_even_if_the_time_slice_is_used_up(single):
+    """Clients probe a server with this request. After 0.3 s without a reply they reconnect, which
+    adds to the load.
+    """
     sockets = [Socket(single) for _ in range(100)]
     use_up_time(single)
     for socket in sockets:
@@ -334,8 +338,10 @@ async def test_probes_are_answered_when_no_time_is_left(single):
     assert [len(socket.replies) for socket in sockets] == [1] * len(sockets)
 
 
-async def test_requests_that_only_join_a_queue_are_decoded_in_slices(single):
-    """A sync is a few bytes long, and is served later. Queueing thousands takes too long."""
+async def test_a_flood_of_sync_requests_is_decoded_in_slices(single):
+    """A sync is only a few bytes and is served later, but queueing thousands still takes
+    too long.
+    """
     sockets = with_sessions(single, 20)
     single.hands.step_ms = 1
     for socket in sockets:

@@ -31,7 +31,7 @@ REQUEST_BYTES_MAX = 10_000
 
 
 class House:
-    """A listener on loopback over a gateway that only notes who came and what was asked."""
+    """A listener on loopback, with a fake gateway that records connections and requests."""
 
     def __init__(self) -> None:
         self.connections: list[Connection] = []
@@ -52,28 +52,28 @@ class House:
         self.address: tuple[str, int] = ("", 0)
 
     def answer(self, word: bytes, _address: str) -> bytes | None:
-        """All but one."""
+        """Answer every four-letter word except ``wchp``."""
         return None if word == b"wchp" else word.upper() + b"!\n"
 
     def open(self, link: Any, codec: Any, address: str) -> Connection:
-        """A client."""
+        """Record a new connection."""
         self.connections.append(Connection(link, codec, address))
         return self.connections[-1]
 
     def receive(self, conn: Connection, items: list[Any]) -> None:
-        """What it asks; answered by its kind."""
+        """Record each request, and reply with the name of its type."""
         for _, request, _, _ in items:
             self.asked.append(request)
             conn.link.write(type(request).__name__.encode())
 
     def end(self, conn: Connection, reason: str, message: str) -> None:
-        """It broke the rules."""
+        """Record the reason, and close the connection."""
         del message
         self.ended.append(reason)
         conn.link.close()
 
     def lost(self, conn: Connection) -> None:
-        """It has gone."""
+        """Ignore a lost connection."""
 
     async def start(self) -> None:
         """Listen."""
@@ -83,7 +83,7 @@ class House:
         await self.listener.start(sock)
 
     async def says(self, *pieces: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A client that sends these, each on its own."""
+        """Connect, and send each piece separately."""
         reader, writer = await asyncio.open_connection(*self.address)
         for piece in pieces:
             writer.write(piece)
@@ -102,7 +102,6 @@ async def house() -> AsyncIterator[House]:
 
 
 async def test_the_native_hello_selects_the_native_protocol(house: House) -> None:
-    """Its codec, and whatever follows."""
     _, writer = await house.says(NATIVE)
     await _until(lambda: bool(house.connections))
 
@@ -112,8 +111,9 @@ async def test_the_native_hello_selects_the_native_protocol(house: House) -> Non
 
 
 @pytest.mark.parametrize("cut", [1, 4, 20])
-async def test_a_zookeeper_handshake_selects_its_protocol(house: House, cut: int) -> None:
-    """However it is split; the requests behind it come through the same codec."""
+async def test_a_zookeeper_handshake_selects_that_protocol_however_it_is_split(
+    house: House, cut: int
+) -> None:
     stream = jute.handshake() + jute.request(1, 11, b"")
     reader, writer = await house.says(stream[:cut], stream[cut:])
 
@@ -124,10 +124,9 @@ async def test_a_zookeeper_handshake_selects_its_protocol(house: House, cut: int
 
 
 @pytest.mark.parametrize("pieces", [[b"ruok"], [b"r", b"uo", b"k"], [b"ruok\n"]])
-async def test_a_word_is_answered_and_the_connection_closed(
+async def test_a_four_letter_word_is_answered_and_the_connection_closed(
     house: House, pieces: list[bytes]
 ) -> None:
-    """The answer ends with the stream."""
     reader, writer = await house.says(*pieces)
 
     assert await reader.read() == b"RUOK!\n"
@@ -136,8 +135,9 @@ async def test_a_word_is_answered_and_the_connection_closed(
 
 
 @pytest.mark.parametrize("head", [b"wchp", b"GET / HTTP/1.1\r\n\r\n", b"nope"])
-async def test_what_is_not_answered_is_closed(house: House, head: bytes) -> None:
-    """A word without an answer, and what is no protocol of ours."""
+async def test_an_unanswered_word_or_an_unknown_protocol_closes_the_connection(
+    house: House, head: bytes
+) -> None:
     reader, writer = await house.says(head)
 
     assert await reader.read() == b""
@@ -146,8 +146,9 @@ async def test_what_is_not_answered_is_closed(house: House, head: bytes) -> None
 
 
 @pytest.mark.parametrize("head", [b"", b"ru", b"\x89CO", b"\0\0", jute.handshake()[:30]])
-async def test_who_stops_halfway_is_closed(house: House, head: bytes) -> None:
-    """Before a word, a hello or a handshake is complete; perhaps before its bytes have come."""
+async def test_a_connection_with_an_incomplete_handshake_is_closed_after_a_timeout(
+    house: House, head: bytes
+) -> None:
     house.listener.newcomers = Newcomers(1)
     with contextlib.suppress(ConnectionError):
         reader, writer = await house.says(head)
@@ -156,8 +157,7 @@ async def test_who_stops_halfway_is_closed(house: House, head: bytes) -> None:
     await _until(lambda: not house.listener.connections)
 
 
-async def test_a_request_above_the_limit_ends_the_connection(house: House) -> None:
-    """The limit of the listener, not that of the protocol."""
+async def test_a_request_above_the_listeners_size_limit_ends_the_connection(house: House) -> None:
     reader, writer = await house.says(jute.handshake())
     assert await reader.readexactly(len("Connect")) == b"Connect"
     writer.write(jute.i32(REQUEST_BYTES_MAX + 1))
@@ -168,8 +168,10 @@ async def test_a_request_above_the_limit_ends_the_connection(house: House) -> No
 
 
 @pytest.mark.slow
-async def test_a_reply_may_be_longer_than_what_may_lie_unread(house: House, caplog) -> None:
-    """One long reply and the events behind it may wait. A client that leaves two is dropped."""
+async def test_one_reply_may_exceed_the_output_limit_but_two_unread_drop_the_client(
+    house: House, caplog
+) -> None:
+    """Events may also queue behind the one long reply."""
     reply = bytes(2 * CONNECTION_OUTBOX_BYTES_MAX)
     reader, writer = await house.says(NATIVE)
     await _until(lambda: bool(house.connections))
@@ -193,8 +195,10 @@ async def _until(holds: Callable[[], bool]) -> None:
         await asyncio.sleep(0)
 
 
-async def test_tls_on_a_plaintext_port_is_named(house: House, caplog) -> None:
-    """A silent close would leave both ends without a cause."""
+async def test_tls_on_a_plaintext_port_gets_an_error_reply_and_is_logged(
+    house: House, caplog
+) -> None:
+    """A silent close would not show the cause to either side."""
     reader, writer = await house.says(b"\x16\x03\x01")
 
     assert await reader.read() == TLS_NOT_ENABLED

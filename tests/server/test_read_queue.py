@@ -64,7 +64,7 @@ def run(request, monkeypatch):
 
 
 def test_simultaneous_input_is_read_in_slices_and_in_rotation(run):
-    """Reading 10,000 sockets in one iteration took 100 ms. Those that keep sending starve none."""
+    """Reading 10,000 sockets in one iteration takes 100 ms. Busy sockets must not starve others."""
 
     async def scenario(ends):
         for _ in range(10):
@@ -81,8 +81,8 @@ def test_simultaneous_input_is_read_in_slices_and_in_rotation(run):
     run(scenario)
 
 
-def test_a_pause_holds_in_the_queue_and_after_the_return_to_the_loop(run):
-    """The other clients leave meanwhile, one of them with a reset."""
+def test_a_paused_socket_is_not_read_while_in_the_read_queue_or_after_leaving_it(run):
+    """The queue returns its sockets to the event loop when few connections remain."""
 
     async def scenario(ends):
         paused, resumed, *others = ends
@@ -112,7 +112,7 @@ def test_a_pause_holds_in_the_queue_and_after_the_return_to_the_loop(run):
 
 
 def test_uploads_do_not_delay_a_heartbeat(run):
-    """They get shorter reads, so the pass takes as many iterations as without them."""
+    """Uploads get shorter reads, so a pass over all sockets takes no more iterations than usual."""
 
     async def scenario(ends):
         *uploading, beating = ends[:100]
@@ -129,8 +129,8 @@ def test_uploads_do_not_delay_a_heartbeat(run):
     run(scenario)
 
 
-def test_a_socket_in_another_queue_does_not_wait_for_a_pass_over_this_one(run):
-    """Native clients gave up on a server while it read 10,000 ZooKeeper clients."""
+def test_a_socket_moved_to_a_separate_queue_does_not_wait_for_the_busy_queue(run):
+    """Otherwise native clients would time out while the server reads 10,000 ZooKeeper clients."""
 
     async def scenario(ends):
         *crowd, last = ends

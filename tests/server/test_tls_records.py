@@ -56,7 +56,7 @@ def converse(address, context):
         exchange(sock, zk.get("/a"), zk.CLOSE)
 
 
-async def test_each_frame_ends_its_record(tmp_path):
+async def test_each_zookeeper_frame_ends_at_a_tls_record_boundary(tmp_path):
     pki, single = Pki(tmp_path), Single(feature_level=FEATURE_LEVEL)
     listener = ClientListener(
         single.node.gateway,

@@ -1,4 +1,4 @@
-"""The text of each word for given values, to the byte: programs read it."""
+"""The exact output of each four-letter word, which monitoring programs parse."""
 
 from __future__ import annotations
 
@@ -79,23 +79,22 @@ Zxid: 0x10000000b
 """
 
 
-def test_srvr_has_eight_lines() -> None:
-    """The eighth but one is what probes look for."""
+def test_srvr_of_a_follower_has_zookeepers_format() -> None:
+    """Health probes look for the ``Mode`` line."""
     assert render.srvr(FOLLOWER) == (
         f"Zookeeper version: {VERSION}\n{SERVER_LINES}Mode: follower\nNode count: 11\n"
     )
 
 
-def test_a_leader_adds_the_sizes_of_its_proposals() -> None:
-    """As ZooKeeper does before it has made one: they are not measured."""
+def test_srvr_of_a_leader_adds_a_line_of_proposal_sizes() -> None:
+    """The sizes are not measured, so they are -1, as in ZooKeeper before its first proposal."""
     assert render.srvr(LEADER) == (
         f"Zookeeper version: {VERSION}\n{SERVER_LINES}Mode: leader\nNode count: 11\n"
         "Proposal sizes last/min/max: -1/-1/-1\n"
     )
 
 
-def test_a_read_only_server_says_so_in_its_second_line() -> None:
-    """In ``stat`` too."""
+def test_srvr_and_stat_of_a_read_only_server_have_a_read_only_line() -> None:
     info = replace(FOLLOWER, mode="read-only")
 
     assert render.srvr(info) == (
@@ -105,15 +104,14 @@ def test_a_read_only_server_says_so_in_its_second_line() -> None:
     assert "READ-ONLY mode; serving only read-only clients\nClients:\n" in render.stat(info, [])
 
 
-def test_a_latency_of_nothing_is_a_decimal() -> None:
-    """Readers expect one, whatever was measured."""
+def test_an_average_latency_of_zero_is_printed_as_a_decimal() -> None:
+    """Parsers expect a decimal number."""
     info = replace(FOLLOWER, latency=Latency(0, 0.0, 0))
 
     assert "Latency min/avg/max: 0/0.0/0\n" in render.srvr(info)
 
 
 def test_stat_lists_the_clients_after_the_version() -> None:
-    """Ended by an empty line."""
     clients = [render.connection(it, brief=True) for it in (STRANGER, CLIENT)]
 
     assert render.stat(FOLLOWER, clients) == (
@@ -126,8 +124,8 @@ def test_stat_lists_the_clients_after_the_version() -> None:
     )
 
 
-def test_cons_says_all_of_each_connection() -> None:
-    """One without a session has nothing more to say; an unknown xid is left out."""
+def test_cons_adds_session_fields_only_for_connections_with_a_session() -> None:
+    """An unknown xid is omitted."""
     lines = [render.connection(it, brief=False) for it in (STRANGER, CLIENT)]
     assert listings.cons(lines) == (
         " /127.0.0.1:33174[4](queued=5,recved=1,sent=0)\n"
@@ -140,8 +138,7 @@ def test_cons_says_all_of_each_connection() -> None:
     assert ",to=10000,lzxid=" in render.connection(CLIENT._replace(last_xid=-1), brief=False)
 
 
-def test_mntr_is_rows_of_name_and_value() -> None:
-    """The rows that dashboards read, under their names; the leader's last."""
+def test_mntr_prints_tab_separated_rows_with_zookeepers_names() -> None:
     assert render.mntr(MONITORED) == (
         f"zk_version\t{VERSION}\n"
         "zk_server_state\tleader\n"
@@ -175,8 +172,8 @@ def test_mntr_is_rows_of_name_and_value() -> None:
     )
 
 
-def test_mntr_leaves_out_what_is_not_known() -> None:
-    """No descriptors off Linux, no quorum of one, no followers of a follower."""
+def test_mntr_omits_quorum_and_descriptor_rows_that_have_no_value() -> None:
+    """A standalone server has no quorum, and descriptor counts are available only on Linux."""
     alone = replace(MONITORED.server, mode="standalone")
     text = render.mntr(
         replace(MONITORED, server=alone, quorum=None, open_descriptors=None, max_descriptors=None)
@@ -187,7 +184,7 @@ def test_mntr_leaves_out_what_is_not_known() -> None:
 
 
 def test_monitoring_agents_can_read_mntr_and_srvr() -> None:
-    """With the expressions that Telegraf, Datadog's agent and aiozk use."""
+    """The regular expressions are those of Telegraf, Datadog's agent and aiozk."""
     telegraf = re.compile(r"^zk_(\w[\w.\-]*)\s+([\w.\-]+)")
     for line in render.mntr(MONITORED).splitlines():
         assert telegraf.match(line)
@@ -201,8 +198,7 @@ def test_monitoring_agents_can_read_mntr_and_srvr() -> None:
     assert latency.search(render.srvr(FOLLOWER))
 
 
-def test_wchs_counts() -> None:
-    """Two lines."""
+def test_wchs_prints_the_counts_of_connections_paths_and_watches() -> None:
     assert listings.wchs(WatchCounts(1, 3, 4)) == (
         "1 connections watching 3 paths\nTotal watches:4\n"
     )
@@ -216,8 +212,7 @@ WATCHING = (
 )
 
 
-def test_wchc_and_wchp_are_the_same_list_both_ways_round() -> None:
-    """Each path of a session stands once, however often it is watched."""
+def test_wchc_groups_watches_by_session_and_wchp_by_path_without_duplicates() -> None:
     assert listings.wchc(WatchInfo(WATCHING)) == "0x2a\n\t/app\n\t/\n0x2b\n\t/app\n\n"
     assert listings.wchp(WatchInfo(WATCHING)) == "/app\n\t0x2a\n\t0x2b\n/\n\t0x2a\n\n"
     assert listings.wchc(WatchInfo(())) == "\n"
@@ -244,14 +239,14 @@ REST_OF_DUMP = (
 
 
 def test_dump_of_a_follower_lists_sessions_with_their_timeouts() -> None:
-    """It does not know when they end."""
+    """Only the leader has their deadlines."""
     assert listings.dump(SESSIONS) == (
         f"SessionTracker dump:\nGlobal Sessions(2):\n0x2a\t10000ms\n0x2b\t4000ms\n{REST_OF_DUMP}"
     )
 
 
-def test_dump_of_a_leader_groups_sessions_by_when_they_end() -> None:
-    """Rounded up to two seconds, earliest first."""
+def test_dump_of_a_leader_groups_sessions_by_expiry_time() -> None:
+    """Times are rounded up to two seconds, and the earliest comes first."""
     deadlines = (
         Deadline(1_795_270_184_000, "0x2b"),
         Deadline(1_795_270_180_001, "0x2c"),
@@ -268,8 +263,8 @@ def test_dump_of_a_leader_groups_sessions_by_when_they_end() -> None:
     )
 
 
-def test_a_listing_ends_at_a_bound_and_says_so() -> None:
-    """What does not fit is counted; a short line behind a long one does not jump the queue."""
+def test_a_listing_is_truncated_at_the_size_limit_with_a_count_of_omitted_lines() -> None:
+    """After the first line that does not fit, shorter lines are omitted too."""
     assert listings.bounded(["aa", "bb"], 6) == "aa\nbb\n"
     assert listings.bounded(["aa", "bbb", "c"], 6) == "aa\n(2 left out)\n"
 
@@ -279,8 +274,7 @@ def test_a_listing_ends_at_a_bound_and_says_so() -> None:
     assert many.endswith(" left out)\n\n")
 
 
-def test_a_cut_listing_also_counts_what_was_never_collected() -> None:
-    """The collector's count was cut off with the other lines, and counted as one entry."""
+def test_the_omitted_count_includes_entries_that_the_collector_skipped() -> None:
     path = "/" + "x" * MIB
     watches = WatchInfo((Watching(1, path),), 500)
 
@@ -292,7 +286,7 @@ def test_a_cut_listing_also_counts_what_was_never_collected() -> None:
 
 
 def test_conf_names_settings_as_zookeeper_does() -> None:
-    """The last line, the version of the membership, is not ended."""
+    """The last line, the membership version, has no trailing newline."""
     assert render.conf(SETTINGS, DirectoryInfo(70_000, 4_000)) == (
         "clientPort=2181\n"
         "secureClientPort=-1\n"
@@ -318,8 +312,7 @@ def test_conf_names_settings_as_zookeeper_does() -> None:
     )
 
 
-def test_envi_and_dirs() -> None:
-    """Keys and values; sizes in bytes."""
+def test_envi_prints_key_value_pairs_and_dirs_prints_sizes() -> None:
     assert render.envi([("zookeeper.version", VERSION), ("os.name", "Linux")]) == (
         f"Environment:\nzookeeper.version={VERSION}\nos.name=Linux\n"
     )
@@ -337,5 +330,5 @@ def test_envi_and_dirs() -> None:
     ],
 )
 def test_a_listing_is_escaped_and_limited_in_bytes(lines: list[str], text: str) -> None:
-    """Line ends count, and only a tab stays as it is."""
+    """Newlines count towards the limit. Tabs are not escaped."""
     assert listings.bounded(iter(lines), 7) == text

@@ -1,4 +1,4 @@
-"""Which words are answered, with what of a running node; and what one says that is not serving."""
+"""The replies of a running server to four-letter words, also while it is not serving."""
 
 from __future__ import annotations
 
@@ -24,25 +24,24 @@ def office(tmp_path: Path) -> Office:
 
 
 def ephemeral(path: str) -> rq.Create:
-    """Gone with its session."""
+    """A request that creates an ephemeral znode."""
     return rq.Create(path, b"", OPEN, 1, 0)
 
 
-def test_every_word_has_an_answer(office: Office) -> None:
-    """The responder answers whatever the listener takes for a word."""
+def test_every_four_letter_word_that_the_listener_recognizes_has_a_reply(office: Office) -> None:
     assert {word.encode() for word in {*ALWAYS, *WHILE_SERVING}} == FOUR_LETTER_WORDS
     for word in FOUR_LETTER_WORDS:
         assert office.responder.answer(word)
 
 
 @pytest.mark.parametrize("word", [b"boom", b"\xff\xfe\x00\x01", b"MNTR", b""])
-def test_what_is_no_word_is_not_answered(office: Office, word: bytes) -> None:
-    """It is not echoed either."""
+def test_an_unknown_word_gets_no_reply(office: Office, word: bytes) -> None:
     assert office.responder.answer(word) is None
 
 
-def test_a_word_that_is_not_allowed_is_refused_by_name(tmp_path: Path) -> None:
-    """In ZooKeeper's words, and without doing it."""
+def test_a_word_outside_the_whitelist_gets_zookeepers_refusal_and_is_not_run(
+    tmp_path: Path,
+) -> None:
     office = Office(tmp_path, allowed="ruok mntr")
     client = office.single.client()
     received = client.conn.traffic.received
@@ -52,8 +51,8 @@ def test_a_word_that_is_not_allowed_is_refused_by_name(tmp_path: Path) -> None:
     assert office.ask("ruok") == "imok"
 
 
-def test_without_a_leader_most_words_say_so(office: Office) -> None:
-    """But the node is alive, knows what it is, and is neither writable nor read-only."""
+def test_without_a_leader_most_words_reply_not_currently_serving(office: Office) -> None:
+    """``ruok`` and ``envi`` still work, and ``isro`` replies ``null``."""
     office.lose_leader()
 
     for word in WHILE_SERVING:
@@ -64,7 +63,7 @@ def test_without_a_leader_most_words_say_so(office: Office) -> None:
 
 
 def test_a_node_that_is_cut_off_is_not_serving(office: Office) -> None:
-    """It turns ZooKeeper's clients away; a probe must see that."""
+    """Such a server refuses ZooKeeper clients, so a probe must fail."""
     office.single.node.gateway.liveness.is_cut_off = True
 
     assert "not currently serving" in office.ask("srvr")
@@ -74,14 +73,14 @@ def test_a_node_that_is_cut_off_is_not_serving(office: Office) -> None:
 def test_a_node_whose_disk_is_stuck_is_not_serving(
     office: Office, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Though another leads and hears from it: whoever it lets in is sent away again."""
+    """Such a server disconnects its clients, even if it is in contact with a leader."""
     monkeypatch.setattr(type(office.single.node.raft), "disk_is_stuck", True)
 
     assert "not currently serving" in office.ask("srvr")
 
 
-def test_a_read_only_node_says_so(tmp_path: Path) -> None:
-    """Clients that look for such a node, like kazoo's, ask ``isro``."""
+def test_isro_srvr_stat_and_mntr_report_read_only_mode(tmp_path: Path) -> None:
+    """Clients such as kazoo use ``isro`` to check whether a server is read-only."""
     office = Office(tmp_path, read_only=True)
     assert office.ask("isro") == "rw"
     office.lose_leader()
@@ -95,8 +94,8 @@ def test_a_read_only_node_says_so(tmp_path: Path) -> None:
     assert office.row("server_state") == "read-only"
 
 
-def test_the_server_in_numbers(office: Office) -> None:
-    """Nodes are counted with those that every tree has; requests with the handshake."""
+def test_srvr_and_mntr_report_request_znode_watch_and_session_counts(office: Office) -> None:
+    """The counts include the built-in znodes and the handshake."""
     client = office.single.client()
     client.call(create("/a", b"x" * 100))
     client.call(ephemeral("/a-e"))
@@ -117,8 +116,9 @@ def test_the_server_in_numbers(office: Office) -> None:
     assert office.ask("isro") == "rw"
 
 
-def test_data_grow_with_what_is_stored_and_shrink_again(office: Office) -> None:
-    """From totals that the tree keeps; history does not count."""
+def test_approximate_data_size_follows_the_current_values_and_excludes_history(
+    office: Office,
+) -> None:
     client = office.single.client()
     client.call(create("/a"))
     before = int(office.row("approximate_data_size"))
@@ -130,8 +130,7 @@ def test_data_grow_with_what_is_stored_and_shrink_again(office: Office) -> None:
     assert int(office.row("approximate_data_size")) < grown - 900
 
 
-def test_requests_in_flight_are_outstanding(office: Office) -> None:
-    """Until the disk has them."""
+def test_requests_that_wait_for_the_disk_count_as_outstanding(office: Office) -> None:
     client = office.single.client()
     client.call(create("/a"))
     office.single.hands.disk_works = False
@@ -141,8 +140,7 @@ def test_requests_in_flight_are_outstanding(office: Office) -> None:
     assert "(queued=3," in office.ask("stat")
 
 
-def test_a_client_in_one_line(office: Office) -> None:
-    """Brief in ``stat``, whole in ``cons``."""
+def test_stat_lists_a_connection_briefly_and_cons_in_full(office: Office) -> None:
     client = office.single.client()
     office.single.pass_ms(100)
     client.call(create("/a"))
@@ -157,8 +155,10 @@ def test_a_client_in_one_line(office: Office) -> None:
     )
 
 
-def test_a_client_that_is_not_read_shows_it(office: Office) -> None:
-    """Bit 1: its requests are read; bit 4: it does not read its replies."""
+def test_cons_shows_the_interest_flags_of_a_congested_connection(office: Office) -> None:
+    """Flag 1 means that the server reads the client's requests, and flag 4 that the client is not
+    reading its replies.
+    """
     peer = Peer(office.single)
     office.single.node.gateway.congested(peer.conn)
     peer.conn.stop_reading()
@@ -166,8 +166,7 @@ def test_a_client_that_is_not_read_shows_it(office: Office) -> None:
     assert office.ask("cons") == " /198.51.100.7:4000[4](queued=0,recved=0,sent=0)\n\n"
 
 
-def test_watches_by_session_and_by_path(office: Office) -> None:
-    """Of all kinds."""
+def test_wchs_wchc_and_wchp_report_data_and_child_watches(office: Office) -> None:
     first, second = office.single.client(), office.single.client()
     first.call(create("/a"))
     first.call(get("/a", watch=True))
@@ -180,8 +179,7 @@ def test_watches_by_session_and_by_path(office: Office) -> None:
     assert office.ask("wchp") == f"/\n\t{one:#x}\n/a\n\t{one:#x}\n\t{two:#x}\n\n"
 
 
-def test_dump_of_a_leader(office: Office) -> None:
-    """Sessions by deadline, ephemeral nodes by session, connections by address."""
+def test_dump_of_a_leader_lists_sessions_ephemerals_and_connections(office: Office) -> None:
     client = office.single.client()
     client.call(ephemeral("/e"))
     session = client.conn.session
@@ -192,8 +190,10 @@ def test_dump_of_a_leader(office: Office) -> None:
     assert text.endswith(f"\tip: /198.51.100.7:4000 sessionId: {session:#x}\n")
 
 
-def test_dump_stops_at_a_number_of_nodes(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reading ephemeral nodes is what it costs."""
+def test_dump_lists_a_limited_number_of_ephemeral_znodes(
+    office: Office, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reading the ephemeral znodes is the expensive part of ``dump``."""
     for name in "abc":
         client = office.single.client()
         client.call(ephemeral(f"/{name}1"))
@@ -210,10 +210,9 @@ def test_dump_stops_at_a_number_of_nodes(office: Office, monkeypatch: pytest.Mon
     assert text.endswith("(3 left out)\n")
 
 
-def test_listings_stop_at_a_number_of_entries(
+def test_listings_stop_at_the_entry_limit_and_report_how_many_were_omitted(
     office: Office, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And say how many there are besides."""
     for _ in range(3):
         client = office.single.client()
         client.call(get("/", watch=True))
@@ -228,8 +227,9 @@ def test_listings_stop_at_a_number_of_entries(
         assert "left out" not in office.ask(word)
 
 
-def test_stat_makes_one_pass_in_each_step(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The totals come first, and the clients second."""
+def test_stat_computes_the_totals_and_lists_the_clients_in_separate_steps(
+    office: Office, monkeypatch: pytest.MonkeyPatch
+) -> None:
     office.single.client()
     seen: list[Any] = []
     info_of = collect._info_of
@@ -246,8 +246,9 @@ def test_stat_makes_one_pass_in_each_step(office: Office, monkeypatch: pytest.Mo
     assert [len(seen) for _ in admin_server.formatted_in_steps(fields)][:2] == [0, 1]
 
 
-def test_outstanding_counts_writes_in_flight_and_requests_that_wait(office: Office) -> None:
-    """Of all connections."""
+def test_outstanding_counts_pending_writes_and_queued_requests_of_all_connections(
+    office: Office,
+) -> None:
     first, second = office.single.client(), office.single.client()
     first.send(create("/a"), get("/a"))
     second.send(create("/b"))
@@ -256,10 +257,10 @@ def test_outstanding_counts_writes_in_flight_and_requests_that_wait(office: Offi
 
 
 @pytest.mark.uncompiled
-def test_wchc_lists_no_paths_of_connections_without_watches(
+def test_wchc_does_not_look_up_the_paths_of_connections_without_watches(
     office: Office, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Their number is not bounded by LISTED_MAX."""
+    """LISTED_MAX does not limit the number of such connections."""
     _, watcher = office.single.client(), office.single.client()
     watcher.call(get("/", watch=True))
     registry, seen = office.single.node.registry, []
@@ -270,8 +271,9 @@ def test_wchc_lists_no_paths_of_connections_without_watches(
     assert seen == [watcher.conn]
 
 
-def test_resets_count_from_zero(office: Office) -> None:
-    """``crst`` those of connections, ``srst`` the server's."""
+def test_crst_resets_connection_statistics_and_srst_resets_server_statistics(
+    office: Office,
+) -> None:
     client = office.single.client()
     client.call(create("/a"))
 
@@ -282,16 +284,16 @@ def test_resets_count_from_zero(office: Office) -> None:
     assert "Latency min/avg/max: 0/0.0/0\nReceived: 0\nSent: 0\n" in office.ask("srvr")
 
 
-def test_conf_lists_the_members_that_clients_see(office: Office) -> None:
-    """This one advertises no address, so that there are none."""
+def test_conf_lists_no_members_if_none_advertises_a_client_address(office: Office) -> None:
     text = office.ask("conf")
 
     assert text.startswith("clientPort=2181\n")
     assert text.endswith("peerType=0\nmembership: ")
 
 
-def test_sizes_are_those_of_the_files(office: Office, tmp_path: Path) -> None:
-    """The log's apart."""
+def test_dirs_reports_the_file_sizes_of_the_data_and_log_directories_separately(
+    office: Office, tmp_path: Path
+) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "data.mdb").write_bytes(bytes(100))
     (tmp_path / "reserve").write_bytes(bytes(7))
@@ -302,10 +304,9 @@ def test_sizes_are_those_of_the_files(office: Office, tmp_path: Path) -> None:
     assert 7 <= int(text.split()[1]) < 200
 
 
-def test_a_machine_that_tells_nothing_is_no_failure(
+def test_mntr_and_envi_work_without_proc_a_user_name_or_a_working_directory(
     office: Office, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No /proc, no name for the user, no working directory."""
     monkeypatch.setattr(machine, "_OPEN_DESCRIPTORS", tmp_path / "none")
     monkeypatch.setattr("os.getuid", lambda: 4_000_000_000)
     gone = tmp_path / "gone"

@@ -15,15 +15,13 @@ from tests.server.http.conftest import House
 from tests.support.node.single import Single
 
 
-async def test_a_node_that_answers_is_alive(house: House) -> None:
-    """Whatever else is wrong."""
+async def test_livez_returns_200_even_during_a_digest_alarm(house: House) -> None:
     house.single.node.digests.alarm = True
     async with house.client.get(house.url("/livez")) as answer:
         assert (answer.status, await answer.json()) == (200, {"alive": True})
 
 
-async def test_readiness_is_a_status_and_its_reasons(house: House) -> None:
-    """200, or 503 with the condition that fails."""
+async def test_readyz_returns_200_or_503_with_the_failed_check(house: House) -> None:
     async with house.client.get(house.url("/readyz")) as answer:
         assert answer.status == 200
         assert (await answer.json())["ready"] is True
@@ -37,23 +35,20 @@ async def test_readiness_is_a_status_and_its_reasons(house: House) -> None:
     assert [check["check"] for check in told["checks"] if not check["ok"]] == ["serving"]
 
 
-async def test_the_status_is_the_node_s(house: House) -> None:
-    """The value that ``coord status`` shows."""
+async def test_the_status_route_reports_server_id_leader_and_role(house: House) -> None:
     async with house.client.get(house.url("/v1/status")) as answer:
         told = await answer.json()
     assert (told["node"], told["leader"], told["role"]) == (1, 1, "leader")
 
 
-async def test_every_answer_is_guarded(house: House) -> None:
-    """Refusals too."""
+async def test_success_and_error_responses_have_the_security_headers(house: House) -> None:
     for path in ("/livez", "/nowhere"):
         async with house.client.get(house.url(path)) as answer:
             for name, value in guards.HEADERS.items():
                 assert answer.headers[name] == value
 
 
-async def test_errors_are_problem_details(house: House) -> None:
-    """RFC 9457, with what to do."""
+async def test_errors_are_rfc_9457_problem_details(house: House) -> None:
     async with house.client.get(house.url("/nowhere")) as answer:
         assert answer.status == 404
         assert answer.content_type == "application/problem+json"
@@ -65,11 +60,9 @@ async def test_errors_are_problem_details(house: House) -> None:
 
 
 @pytest.mark.uncompiled
-async def test_a_failure_of_ours_says_little(
+async def test_an_internal_error_returns_500_and_its_details_appear_only_in_the_log(
     house: House, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The log has the rest, and the port goes on."""
-
     def broken() -> None:
         raise RuntimeError("secret detail")
 
@@ -83,8 +76,8 @@ async def test_a_failure_of_ours_says_little(
 
 
 @pytest.mark.parametrize("host", ["evil.example", "evil.example:2381", "127.0.0.1.evil.example"])
-async def test_a_foreign_name_is_refused(house: House, host: str) -> None:
-    """A page elsewhere may have pointed its own name here."""
+async def test_an_unknown_host_header_is_refused_with_421(house: House, host: str) -> None:
+    """This prevents DNS rebinding attacks."""
     async with house.client.get(house.url("/livez"), headers={"Host": host}) as answer:
         assert answer.status == 421
 
@@ -97,14 +90,16 @@ async def test_a_foreign_name_is_refused(house: House, host: str) -> None:
         "coord.example.:2381",
     ],
 )  # fmt: skip
-async def test_names_of_this_node_are_served(house: House, host: str) -> None:
-    """Addresses, localhost, and what the configuration lists."""
+async def test_ip_addresses_localhost_and_configured_names_are_accepted_as_host(
+    house: House, host: str
+) -> None:
     async with house.client.get(house.url("/livez"), headers={"Host": host}) as answer:
         assert answer.status == 200
 
 
-async def test_connections_are_bounded(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One too many is closed; those that are open are served on."""
+async def test_a_connection_above_the_limit_is_closed(
+    house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(app, "CONNECTIONS_MAX", 2)
     monkeypatch.setattr(app, "SPARE_CONNECTIONS", 0)
     held = [await asyncio.open_connection("127.0.0.1", house.port) for _ in range(2)]
@@ -120,10 +115,10 @@ async def test_connections_are_bounded(house: House, monkeypatch: pytest.MonkeyP
         open_writer.close()
 
 
-async def test_a_full_node_still_says_how_it_is(
+async def test_probes_and_metrics_are_served_at_the_connection_limit(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A supervisor that hears nothing would end it, though only its pages are many."""
+    """Otherwise a supervisor would restart a healthy server that merely has many HTTP clients."""
     monkeypatch.setattr(app, "CONNECTIONS_MAX", 0)
     for path, status in (("/livez", 200), ("/readyz", 200), ("/metrics", 200), ("/", 503)):
         async with house.client.get(house.url(path)) as answer:
@@ -131,17 +126,18 @@ async def test_a_full_node_still_says_how_it_is(
 
 
 async def test_a_spare_connection_is_closed_after_an_error(house, monkeypatch):
-    """It stayed open for further requests, so such clients could keep the probes out."""
+    """A few spare connections above the limit are reserved for probes. Clients that kept them open
+    would block the probes.
+    """
     monkeypatch.setattr(app, "CONNECTIONS_MAX", 0)
     for method, host, status in (("POST", "localhost", 405), ("GET", "other.example", 421)):
         async with house.client.request(method, house.url("/livez"), headers={"Host": host}) as it:
             assert (it.status, it.headers.get("Connection")) == (status, "close")
 
 
-async def test_silent_connections_keep_no_supervisor_out(
+async def test_idle_connections_above_the_limit_are_closed_and_do_not_block_probes(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The oldest gives way to whoever comes, and none waits long for its first word."""
     monkeypatch.setattr(app, "CONNECTIONS_MAX", 0)
     monkeypatch.setattr(app, "SPARE_CONNECTIONS", 2)
     monkeypatch.setattr(app, "SPARE_S", 0.2)
@@ -156,10 +152,9 @@ async def test_silent_connections_keep_no_supervisor_out(
 
 
 @pytest.mark.slow
-async def test_who_reads_no_answer_is_dropped(
+async def test_a_client_that_does_not_read_is_dropped_and_frees_its_connection_slot(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With what was kept for it, and its slot is another's."""
     monkeypatch.setattr(app, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(app, "SPARE_CONNECTIONS", 0)
     monkeypatch.setattr(waiting, "STALLED_S", 0.2)
@@ -182,8 +177,7 @@ async def test_who_reads_no_answer_is_dropped(
     assert told.startswith(b"HTTP/1.1 200")
 
 
-async def test_a_large_request_is_refused(house: House) -> None:
-    """Headers beyond the server's bounds."""
+async def test_an_oversized_header_is_refused_with_400(house: House) -> None:
     headers = {"X-Large": "x" * 100_000}
     async with house.client.get(house.url("/livez"), headers=headers) as answer:
         assert answer.status == 400
@@ -201,8 +195,9 @@ async def test_a_large_request_is_refused(house: House) -> None:
         b"GET / HTTP/1.1\r\nno header",
     ],
 )
-async def test_what_is_no_http_is_told_so(house: House, line: bytes) -> None:
-    """In the shape of every other refusal; the connection is closed, others are served on."""
+async def test_malformed_http_gets_a_400_problem_response_and_the_connection_is_closed(
+    house: House, line: bytes
+) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", house.port)
     writer.write(line + b"\r\nHost: localhost\r\n\r\n")
     head, _, body = (await reader.read()).partition(b"\r\n\r\n")
@@ -215,8 +210,10 @@ async def test_what_is_no_http_is_told_so(house: House, line: bytes) -> None:
         assert answer.status == 200
 
 
-async def test_who_asks_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither without a word nor within one: such connections would take the place of others."""
+async def test_a_connection_without_a_complete_request_is_closed_after_a_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise such connections would use up the connection limit."""
     monkeypatch.setattr(app, "KEEP_ALIVE_S", 0.1)
     server = app.HttpServer(Single().node)
     with socket.create_server(("127.0.0.1", 0)) as sock:

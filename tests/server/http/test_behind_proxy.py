@@ -13,8 +13,7 @@ def _write(site):
     return make_mocked_request("PUT", "/v1/nodes/a", headers=headers)
 
 
-def test_the_page_may_write():
-    """The browser's word on the origin is accepted; other sites stay out."""
+def test_sec_fetch_site_decides_the_csrf_check_when_host_and_origin_differ():
     assert why_foreign(_write("same-origin")) is None
     assert all(why_foreign(_write(site)) for site in ("same-site", "cross-site", "none"))
 

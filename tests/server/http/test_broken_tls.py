@@ -19,7 +19,6 @@ from tests.support.tls.pki import Pki
 
 @pytest.mark.uncompiled
 async def test_a_bad_tls_record_in_a_body_logs_no_error(tmp_path, monkeypatch, caplog):
-    """The server logged a traceback, as it does for a bug of its own."""
     files = Pki(tmp_path).server()
     ours = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     ours.load_cert_chain(files / "tls.crt", files / "tls.key")

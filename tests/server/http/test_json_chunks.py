@@ -26,8 +26,7 @@ def _plain(value):
 
 @pytest.mark.slow
 @given(VALUES, st.sampled_from([66, 72, 300]))
-def test_chunks_add_up_to_the_plain_encoding(value, weight):
-    """Wherever strings and containers are divided."""
+def test_the_joined_chunks_equal_the_output_of_json_dumps(value, weight):
     with patch.object(json_chunks, "CHUNK_WEIGHT", weight):
         assert b"".join(chunks_of(value)) == _plain(value)
 
@@ -37,8 +36,8 @@ def test_chunks_add_up_to_the_plain_encoding(value, weight):
     ["x" * 2_000_000, Base64(os.urandom(2_000_000)), [{"name": "x" * 50}] * 30_000],
     ids=["text", "bytes", "entries"],
 )
-def test_a_large_value_is_divided_at_any_depth(value):
-    """A listing of services took 150 ms to encode."""
+def test_a_large_nested_value_is_split_into_chunks_of_limited_size(value):
+    """Encoding a large listing of services at once can take 150 ms."""
     chunks = list(chunks_of({"services": [{"members": value}]}))
 
     assert b"".join(chunks) == _plain({"services": [{"members": value}]})

@@ -35,8 +35,9 @@ def outcome(decode, raw):
     st.integers(1, 40),
     st.none() | st.tuples(st.integers(0), st.sampled_from(["", *',:[]{}" 0', ",]", ",}"])),
 )
-def test_it_agrees_with_the_standard_decoder(value, indent, encoding, window, damage):
-    """Wherever the window ends, and on invalid text too."""
+def test_loads_in_steps_agrees_with_json_loads_on_valid_and_invalid_text(
+    value, indent, encoding, window, damage
+):
     text = f" {json.dumps(value, indent=indent, ensure_ascii=False)}\n"
     if damage:
         at = damage[0] % len(text)
@@ -54,7 +55,7 @@ def test_it_agrees_with_the_standard_decoder(value, indent, encoding, window, da
 
 
 def test_no_step_decodes_more_than_a_window(monkeypatch):
-    """Unless it decodes a single string, which is fast."""
+    """A single string may exceed ``WINDOW_CHARS``, because strings decode quickly."""
     value = {"a": [{"b": [[n] for n in range(5_000)]}] * 4}
     decode, lengths = json_steps._decode, []
 
@@ -70,8 +71,8 @@ def test_no_step_decodes_more_than_a_window(monkeypatch):
     assert max(lengths) == json_steps.WINDOW_CHARS
 
 
-def test_only_long_containers_count_as_nesting():
-    """A short one is decoded in one step, however deep it is."""
+def test_only_containers_longer_than_the_window_count_towards_the_depth_limit():
+    """A short container is decoded in one step, however deep it is."""
     long = json.dumps("x" * json_steps.WINDOW_CHARS)
     shallow = "[" * DEPTH_MAX + "[" * 100 + "]" * 100 + "," + long + "]" * DEPTH_MAX
 

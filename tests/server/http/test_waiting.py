@@ -15,8 +15,8 @@ STEPS = 1_000
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
-async def test_short_steps_are_taken_in_time_slices(is_busy):
-    """Neither all at once, nor one per iteration when other requests use up its time."""
+async def test_run_steps_runs_a_batch_of_short_steps_per_event_loop_iteration(is_busy):
+    """The handler must get a batch even when other requests use up the iteration's time."""
     now_ms, iteration, taken_in = 0, 0, []
     scheduler = Scheduler(NodeLoop(asyncio.get_running_loop()), lambda: now_ms)
 

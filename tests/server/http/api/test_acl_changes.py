@@ -34,8 +34,7 @@ NETWORKS = [entry("ip", f"10.0.{number}.0/24") for number in range(200)]
         ([*NETWORKS, entry("ip", "127.0.0.0/8", ["admin"])], ALL[:-1]),
     ],
 )
-async def test_a_dry_run_predicts_what_the_write_takes_away(api, acl, lost):
-    """It writes nothing itself."""
+async def test_a_dry_run_lists_the_permissions_that_the_caller_would_lose(api, acl, lost):
     await api.post("/v1/nodes/a", {})
     told = await api.ask("PUT", "/v1/acl/a?dry_run", {"acl": acl}, headers=ANN)
     assert told.json["lost"] == lost
@@ -48,8 +47,8 @@ async def test_a_dry_run_predicts_what_the_write_takes_away(api, acl, lost):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": FEATURE_LEVEL}], indirect=True)
-async def test_roles_count_in_a_dry_run(api):
-    """An admin grant passes every ACL, and a write grant does not allow the change at all."""
+async def test_a_dry_run_takes_the_callers_roles_into_account(api):
+    """An admin grant overrides every ACL, and a write grant does not allow ACL changes."""
     await api.post("/v1/nodes/a", {})
     root = logged_in(api.single, b"root:toor")
     for name, password, access in (("ann", "secret", "admin"), ("bob", "hidden", "write")):
@@ -82,8 +81,7 @@ async def test_roles_count_in_a_dry_run(api):
         ("a?version=0", entry("sasl", "ann", password="secret"), "invalid-acl"),
     ],
 )
-async def test_a_dry_run_fails_as_the_write_does(api, target, wanted, code):
-    """The status and the message are the same."""
+async def test_a_dry_run_fails_with_the_same_error_as_the_write(api, target, wanted, code):
     await api.post("/v1/nodes/a", {})
     await api.post("/v1/nodes/fixed", {"acl": [entry("world", "anyone", ["read"])]})
     await api.post("/v1/nodes/zookeeper/quota/fixed", {})
@@ -95,7 +93,7 @@ async def test_a_dry_run_fails_as_the_write_does(api, target, wanted, code):
 
 @pytest.mark.parametrize("api", [{"digest_algorithm": "sha3-256"}], indirect=True)
 async def test_a_password_is_hashed_with_the_configured_algorithm(api, monkeypatch):
-    """It is accepted only on a connection that may carry passwords."""
+    """A password is accepted only over a confidential connection."""
     await api.post("/v1/nodes/a", {})
     body = {"acl": [entry("digest", "ann", password="secret")]}
     with monkeypatch.context() as patch:

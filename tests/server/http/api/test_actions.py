@@ -1,4 +1,4 @@
-"""The web UI is told of exactly the changes that the server would accept."""
+"""``/page/actions`` lists for the web UI exactly the changes that the server would accept."""
 
 from __future__ import annotations
 
@@ -65,8 +65,8 @@ async def test_a_granted_path_can_be_created_from_its_parent(api):
 
 
 @pytest.mark.parametrize("grant", ["read", "write"])
-async def test_a_read_only_folder_can_have_changeable_children(api, grant):
-    """Restore and Load were hidden on such a folder, although the server would carry them out."""
+async def test_edit_below_is_listed_for_a_read_only_znode_with_writable_children(api, grant):
+    """Otherwise the UI would hide Restore and Load, although the server would accept them."""
     ann = user_with(api, [["/", grant]])
     assert (ann.call(put("/app/fixed/open", b"")).code == 0) == (grant == "write")
     listed = await actions(api, "/app/fixed", "/app/fixed/old")

@@ -71,7 +71,7 @@ async def test_too_many_paths_are_recorded_as_their_subtree(api, monkeypatch):
 
 
 async def test_health_probes_are_not_recorded(api):
-    """With ``audit.reads``, each poll of /commands/isro left a record."""
+    """With ``audit.reads``, each poll of /commands/isro would otherwise add a record."""
     records = api.single.node.gateway.audit.sink
     before = len(records)
     for path in sorted(PROBES):

@@ -1,4 +1,4 @@
-"""A backup is a verified snapshot, whole or noticeably not."""
+"""``GET /v1/backup`` returns a snapshot with a checksum, and only to the superuser."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ import pytest
 from tests.server.http.api.conftest import ANN, ROOT, Api
 
 
-async def test_a_backup_is_what_its_checksum_says(api: Api) -> None:
-    """Of the state that was there. Its last 32 bytes are the SHA-256 of the rest."""
+async def test_a_backup_contains_the_current_data_and_matches_its_checksum(api: Api) -> None:
     made = await api.post("/v1/nodes/kept", {"value": "x" * 1_000})
     async with api.client.get(api.url("/v1/backup"), headers=ROOT) as answer:
         assert answer.status == 200
@@ -24,8 +23,8 @@ async def test_a_backup_is_what_its_checksum_says(api: Api) -> None:
     assert "attachment" in answer.headers["Content-Disposition"]
 
 
-async def test_a_backup_is_the_super_user_s(api: Api) -> None:
-    """It holds what ACLs hide."""
+async def test_a_backup_requires_the_superuser(api: Api) -> None:
+    """A backup contains data that ACLs protect."""
     for who in ({}, ANN):
         assert (await api.refused("GET", "/v1/backup", headers=who)).status == 403
 
@@ -33,10 +32,10 @@ async def test_a_backup_is_the_super_user_s(api: Api) -> None:
 @pytest.mark.parametrize(
     "header", ["X-Forwarded-For", "X-Forwarded-Proto", "x-forwarded-host", "Forwarded", "Via"]
 )
-async def test_without_a_super_user_whoever_comes_through_a_proxy_is_a_stranger(
+async def test_without_a_superuser_a_backup_is_allowed_locally_but_not_through_a_proxy(
     api: Api, header: str
 ) -> None:
-    """However the proxy says that it is one: it may stand on the node's own machine."""
+    """A proxy may run on the server's host, so a loopback address does not prove a local client."""
     node = api.single.node
     node.settings = replace(node.settings, super_digest="")
     assert (await api.refused("GET", "/v1/backup", headers={header: "https"})).status == 403
@@ -44,7 +43,6 @@ async def test_without_a_super_user_whoever_comes_through_a_proxy_is_a_stranger(
         assert answer.status == 200
 
 
-async def test_one_at_a_time(api: Api) -> None:
-    """The next may try again."""
+async def test_a_second_concurrent_backup_is_refused_with_429(api: Api) -> None:
     async with api.server.services.backing_up:
         assert (await api.refused("GET", "/v1/backup", headers=ROOT)).status == 429

@@ -1,4 +1,4 @@
-"""The cluster as one node tells it, and who may change it."""
+"""Cluster status, membership changes and load samples in the HTTP API."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from coord.server.http.api.cluster import _digests_agree, _leaders
 from tests.server.http.api.conftest import ANN, ROOT, Api
 
 
-async def test_the_cluster_of_one(api: Api) -> None:
-    """Its only member leads, and a failure would stop it."""
+async def test_a_single_server_is_reported_as_leader_with_no_fault_tolerance(api: Api) -> None:
     told = await api.get("/v1/cluster")
     (member,) = told["members"]
     assert (told["leader"], member["leader"], member["reachable"]) == (1, True, True)
@@ -25,8 +24,7 @@ async def test_the_cluster_of_one(api: Api) -> None:
     assert told["digests_agree"] is None
 
 
-async def test_who_was_removed_a_moment_ago_is_left_out(api: Api) -> None:
-    """The members' answers are kept for a while, and still tell of it."""
+async def test_a_removed_member_is_omitted_although_cached_statuses_list_it(api: Api) -> None:
     await api.get("/v1/cluster")
     member_statuses = api.server.services.member_statuses
     member_statuses._found_s = math.inf
@@ -35,8 +33,7 @@ async def test_who_was_removed_a_moment_ago_is_left_out(api: Api) -> None:
     assert [each["id"] for each in (await api.get("/v1/cluster"))["members"]] == [1]
 
 
-async def test_a_dry_run_tells_and_changes_nothing(api: Api) -> None:
-    """Anybody may ask."""
+async def test_a_membership_dry_run_reports_the_outcome_and_needs_no_login(api: Api) -> None:
     body = {"action": "remove", "member": 1, "dry_run": True}
     told = await api.post("/v1/cluster/changes", body)
     assert (told["done"], told["fatal"]) == (False, True)
@@ -48,8 +45,8 @@ async def test_a_dry_run_tells_and_changes_nothing(api: Api) -> None:
         assert (refused.status, refused.json["code"]) == (409, "membership")
 
 
-async def test_changes_are_the_super_user_s(api: Api) -> None:
-    """And even that one does not stop the cluster by accident."""
+async def test_membership_changes_require_the_superuser(api: Api) -> None:
+    """Even the superuser cannot remove the last voter."""
     body = {"action": "remove", "member": 1}
     for who in ({}, ANN):
         assert (await api.refused("POST", "/v1/cluster/changes", body, headers=who)).status == 403
@@ -57,8 +54,7 @@ async def test_changes_are_the_super_user_s(api: Api) -> None:
     assert (refused.status, refused.json["code"]) == (409, "membership")
 
 
-async def test_samples_tell_what_grew(api: Api) -> None:
-    """Since the look before."""
+async def test_a_sample_counts_requests_and_writes_since_the_previous_sample(api: Api) -> None:
     samples = api.server.services.samples
     samples.take()
     await api.post("/v1/nodes/x", {})
@@ -69,9 +65,10 @@ async def test_samples_tell_what_grew(api: Api) -> None:
     assert told["samples"][-1]["applied"] >= 1
 
 
-async def test_latencies_are_those_of_reads_and_writes(api: Api) -> None:
-    """Heartbeats wait for the leader's next round, questions about the cluster for its members:
-    they say nothing of how long work takes."""
+async def test_latency_samples_exclude_pings_and_admin_requests(api: Api) -> None:
+    """Pings wait for the leader's next round and admin requests wait for other members, so they
+    would distort the latency of reads and writes.
+    """
     samples, traffic = api.server.services.samples, api.single.node.gateway.traffic
     samples.take()
     for kind in (rq.Ping, rq.Admin):
@@ -87,7 +84,7 @@ async def test_latencies_are_those_of_reads_and_writes(api: Api) -> None:
 
 
 def status(**more: Any) -> dict[str, Any]:
-    """Of one member."""
+    """The status of one member."""
     return {"digest_alarm": False, "digest": None, "leaders": [], **more}
 
 
@@ -105,12 +102,11 @@ def status(**more: Any) -> dict[str, Any]:
 def test_digests_are_compared_at_equal_revisions(
     statuses: list[dict[str, Any]], agree: bool | None
 ) -> None:
-    """None where nothing can be said."""
+    """The result is None if no two digests have the same revision."""
     assert _digests_agree(statuses) is agree
 
 
-def test_each_term_is_told_by_who_knows_most() -> None:
-    """Newest first."""
+def test_leader_histories_are_merged_into_one_record_per_term_newest_first() -> None:
     first = {"term": 1, "leader": 1, "since_ms": 10, "reason": "start"}
     seen = {"term": 2, "leader": 2, "since_ms": 20, "reason": "silent or handed over"}
     known = {"term": 2, "leader": 2, "since_ms": 21, "reason": "handed over"}

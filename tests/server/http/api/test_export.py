@@ -106,7 +106,7 @@ async def test_masked_hashes_are_counted_and_never_written(api):
 
 
 @pytest.mark.parametrize("change", ["file", "znode", "inherited ACL"])
-async def test_only_what_was_previewed_is_written(api, change):
+async def test_a_load_fails_with_412_if_the_file_or_tree_changed_since_the_preview(api, change):
     write(api, private("/app"), private("/app/a", b"old"))
     file = file_of(a={"value": "new"}, b={})
     preview = await send(api, "/app", file, "dry_run")
@@ -148,7 +148,7 @@ async def test_a_bad_request_is_explained(api, file, query, detail):
 
 
 @pytest.mark.slow
-async def test_an_export_may_exceed_other_bodies_up_to_its_own_limit(api, monkeypatch):
+async def test_an_export_has_a_higher_size_limit_than_other_request_bodies(api, monkeypatch):
     file = file_of(**{name: {"value": name * 900_000} for name in "abc"})
     assert len(file) > BODY_BYTES_MAX
     await load(api, "/app", file)
@@ -174,7 +174,7 @@ async def test_a_small_file_cannot_ask_for_unlimited_work(api, monkeypatch, znod
     assert (await send(api, "/app", file_of(**znodes), "dry_run")).status == 429
 
 
-async def test_slow_clients_do_not_make_others_wait_without_limit(api, monkeypatch):
+async def test_exports_and_loads_get_429_while_slow_uploads_occupy_all_slots(api, monkeypatch):
     monkeypatch.setattr(export_file, "QUEUED_S", 0.05)
     resumed = asyncio.Event()
 
@@ -196,14 +196,14 @@ async def test_slow_clients_do_not_make_others_wait_without_limit(api, monkeypat
     await download(api, "/")
 
 
-async def test_the_loop_runs_between_the_znodes_of_a_file(api):
+async def test_parsing_a_file_yields_to_the_event_loop_after_each_znode(api):
     file = file_of(**{str(number): {} for number in range(200)})[:-1]
     api.slow_down()
     assert (await send(api, "/app", file, "dry_run")).status == 400
     assert api.iteration >= 200
 
 
-async def test_a_load_and_its_undo_pass_unreadable_znodes_that_are_excluded(api):
+async def test_a_load_and_its_undo_skip_unreadable_znodes_that_are_excluded(api):
     write(api, create("/app"), private("/app/key", b"s3"), private("/app/pin", b"s3"))
     file = json.dumps({"coord_export": 1, "excluded": ["key"], "znodes": {"db": {}}}).encode()
     preview, done = await load(api, "/app", file, "delete&exclude=/app/pin&exclude=/app/x", BOB)

@@ -46,7 +46,7 @@ async def test_a_java_client_reads_writes_transacts_and_locks(api, tmp_path):
 
 
 async def test_every_integer_is_declared_with_64_bits(api):
-    """A larger bound kept the Go client from compiling."""
+    """With a bound beyond int64, the generated Go client does not compile."""
     objects = []
     json.loads(json.dumps(await api.get("/v1/openapi.json")), object_hook=objects.append)
     integers = [it for it in objects if it.get("type") == "integer"]
@@ -56,7 +56,7 @@ async def test_every_integer_is_declared_with_64_bits(api):
 
 
 async def test_an_enum_that_may_be_null_is_optional(api):
-    """The Java client could not read the holders of a semaphore, whose ``side`` is null."""
+    """Otherwise the Java client cannot read the holders of a semaphore, whose ``side`` is null."""
     route = (await api.get("/v1/openapi.json"))["paths"]["/v1/shared-locks/{path}"]["get"]
     reply = route["responses"]["200"]["content"]["application/json"]["schema"]
     assert "side" not in reply["properties"]["holders"]["items"]["required"]
@@ -69,7 +69,7 @@ async def test_the_lists_of_an_export_may_be_null(api):
 
 
 async def test_a_path_with_its_leading_slash_is_explained(api):
-    """A program passes the path of a reply to its next call."""
+    """Paths in replies start with a slash, and a program may pass one to its next call."""
     route = (await api.get("/v1/openapi.json"))["paths"]["/v1/nodes/{path}"]["get"]
     assert "leading slash" in route["parameters"][0]["description"]
     assert "leading slash" in (await api.refused("GET", "/v1/nodes/%2Fa")).json["detail"]

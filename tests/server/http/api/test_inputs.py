@@ -106,7 +106,7 @@ async def test_every_write_refuses_conditions_in_headers(api, own):
             assert f"{name} is not supported" in told.json["detail"], (method, path)
 
 
-async def test_a_header_that_asks_for_nothing_is_listed(api, own):
+async def test_a_harmless_unsupported_header_is_listed_as_ignored(api, own):
     for header in ({"If-Match": ""}, {"X-Coord-Token": "for-a-proxy"}, {"X-Dry-Run": "false"}):
         told = await api.ask("PUT", "/v1/nodes/a", {"value": "x"}, headers=header)
         assert (told.status, told.json["ignored"]) == (200, list(header))
@@ -114,13 +114,13 @@ async def test_a_header_that_asks_for_nothing_is_listed(api, own):
     await api.refused("PUT", "/v1/nodes/a", {"value": "x"}, headers={"X-Coord-Token": "24"})
 
 
-def test_every_route_that_numbers_writes_describes_the_session_header():
+def test_every_route_with_coord_sequence_also_documents_coord_session():
     for route, operation in WRITES.items():
         names = {it["name"] for it in operation["parameters"]}
         assert "Coord-Sequence" not in names or "Coord-Session" in names, route
 
 
-async def test_a_guess_is_refused_with_its_remedy(api, own):
+async def test_a_misuse_of_the_api_is_refused_with_a_hint_and_changes_nothing(api, own):
     before, long = await state(api), "x" * 100_000
     create = {"op": "create", "path": "/b"}
     check = {"op": "check", "path": "/a", "version": None}
@@ -175,7 +175,7 @@ async def test_a_guess_is_refused_with_its_remedy(api, own):
     assert await state(api) == before
 
 
-async def test_a_remedy_leads_to_what_was_meant(api, own):
+async def test_the_error_for_an_unsupported_option_names_the_equivalent_in_coord(api, own):
     before, delete = await state(api), {"op": "delete", "path": "/a"}
     greater = {"op": "compare", "path": "/a", "field": "version", "operand": 0, "result": "GREATER"}
     for request, body, remedy in (
@@ -236,7 +236,7 @@ async def test_a_missing_value_empties_the_znode_with_a_warning(api):
 
 
 async def test_an_empty_condition_is_refused(api, own):
-    """A script whose lookup gave null deleted or changed the znode unconditionally."""
+    """Otherwise a script whose lookup returned null would write or delete unconditionally."""
     before = await state(api)
     compare = {"op": "compare", "field": "version", "operand": 0}
     operations = [
@@ -265,7 +265,7 @@ async def test_an_empty_condition_is_refused(api, own):
 
 @pytest.mark.parametrize("empty", [None, [], ""])
 async def test_an_empty_condition_outside_the_schema_has_a_warning(api, own, empty):
-    """Released servers accept it, but a script whose lookup had failed was told nothing."""
+    """Released servers accept such a request, but a script whose lookup failed needs a warning."""
     for method, url, body, keys in (
         ("POST", "nodes/t", {"value": "x"}, "version guard"),
         ("PUT", "nodes/t", {"value": "x"}, "version guard token"),
@@ -288,7 +288,7 @@ async def test_a_put_that_may_create_warns_of_an_empty_acl(api, empty):
 
 
 @pytest.mark.parametrize("empty", [None, []])
-async def test_an_empty_acl_has_a_warning_that_tells_the_result(api, own, empty):
+async def test_an_empty_acl_has_a_warning_that_describes_the_resulting_acl(api, own, empty):
     private = [{"scheme": "ip", "id": "127.0.0.1", "permissions": list(PERMISSIONS)}]
     await api.post("/v1/nodes/p", {"acl": private})
     body = {"acl": empty}
@@ -307,7 +307,7 @@ async def test_an_empty_acl_has_a_warning_that_tells_the_result(api, own, empty)
     assert "warnings" not in await api.post("/v1/transactions", {"operations": [SET | body]})
 
 
-async def test_other_empty_safeguards_have_a_warning(api, own):
+async def test_a_missing_operand_or_an_empty_from_path_or_password_has_a_warning(api, own):
     compare = {"op": "compare", "path": "/a", "field": "value", "relation": "!="}
     file = {"coord_export": 1, "znodes": {".": {}}}
     entry = ACL[0] | {"scheme": "digest", "id": "ann", "password": ""}
@@ -348,7 +348,7 @@ async def test_an_adjusted_session_timeout_has_a_warning(api):
         assert f"timeout_ms is {told['timeout_ms']}," in told["warnings"][0]
 
 
-async def test_what_a_working_program_may_send_is_accepted_and_listed(api, own):
+async def test_harmless_extra_keys_are_accepted_and_listed_as_ignored(api, own):
     node, acl = await api.get("/v1/nodes/a"), await api.get("/v1/acl/a")
     grant = await api.post("/v1/locks/l", {}, headers=own)
     many = {"operations": [SET | {"token": 0}, *[SET] * 99]}  # Its response is sent in chunks.
@@ -395,7 +395,7 @@ async def test_what_a_working_program_may_send_is_accepted_and_listed(api, own):
         assert (told.json.get("ignored", []), told.json.get("warnings")) == (ignored.split(), None)
 
 
-async def test_a_release_takes_what_its_acquisition_sent_or_returned(api, own):
+async def test_a_release_accepts_the_acquire_request_or_reply_as_its_body(api, own):
     asked = {"name": "a", "value": "h:1"}
     for url, query in (("/v1/locks/l", ""), ("/v1/elections/e", ""), ("/v1/services/s", "?name=a")):
         for data in (None, json.dumps(asked), "h:1"):
@@ -427,7 +427,7 @@ async def test_a_chunked_keep_alive_does_not_wait_for_slow_uploads(api, own):
         await uploads
 
 
-async def test_a_doubtful_request_keeps_its_meaning_with_a_warning(api, own):
+async def test_a_raw_body_is_stored_unchanged_with_a_warning_if_it_looks_like_a_mistake(api, own):
     for query, data, headers, warns in (
         ("", "value=x", FORM, True),
         ("", '{"value": "x", "version": 9}', FORM, True),
@@ -445,7 +445,7 @@ async def test_a_doubtful_request_keeps_its_meaning_with_a_warning(api, own):
         assert (await api.get("/v1/nodes/a"))["value"] == data
 
 
-async def test_a_registration_that_discovery_cannot_use_is_no_plain_success(api, own):
+async def test_a_registration_that_discovery_cannot_use_is_refused_or_has_a_warning(api, own):
     url, record = "/v1/services/services/web", {"address": "10.0.0.1", "port": 80}
     assert (await api.refused("POST", url, {"name": "a"} | record, headers=own)).status == 400
     flaws = ({"Tags": []}, {"meta": 1}, {"port": "80"})
@@ -464,7 +464,7 @@ async def test_a_plain_group_member_may_name_its_host(api, own):
     await api.refused("POST", "/v1/services/g", {"name": "c", "host": "h", "port": 1}, headers=own)
 
 
-async def test_a_drain_finds_an_address_and_warns_of_an_unknown_name(api, own):
+async def test_a_drain_accepts_an_address_as_the_name_and_warns_of_an_unknown_name(api, own):
     url = "/v1/drains/services/web"
     await api.post("/v1/services/services/web", {"name": "a", "value": "h:80"}, headers=own)
     told = await api.post(url, {"name": "h:80"})

@@ -1,4 +1,7 @@
-"""Large requests and responses take turns with the server's other work, and stay correct."""
+"""Large requests and responses do not block the event loop, and stay correct.
+
+A turn is the share of such work that runs in one iteration of the event loop.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ def _directory(api, count):
 
 
 async def test_a_long_response_has_its_length_and_the_usual_headers(api):
-    """It is written in chunks."""
+    """A long response is written in chunks, unlike a short one."""
     data = os.urandom(1_000_000)
     api.single.client().call(create("/a", data))
 
@@ -61,8 +64,7 @@ async def test_a_long_response_has_its_length_and_the_usual_headers(api):
     assert found.headers["Cache-Control"] == "no-store"
 
 
-async def test_large_bodies_are_decoded_in_separate_turns(api, monkeypatch):
-    """Sixteen of them took one iteration of the event loop."""
+async def test_large_bodies_are_decoded_in_separate_event_loop_iterations(api, monkeypatch):
     api.single.client().call(create("/a"))
     decoded, loads = [], calls.loads_in_steps
     api.slow_down()
@@ -94,8 +96,8 @@ def _calls_per_turn(api, monkeypatch, owner, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
-async def test_a_long_acl_is_converted_in_turns(api, monkeypatch):
-    """One of 20,000 entries took more than 100 ms."""
+async def test_a_long_acl_is_converted_over_several_event_loop_iterations(api, monkeypatch):
+    """Converting 20,000 entries at once takes more than 100 ms."""
     api.single.client().call(create("/a"))
     acl = [{"permissions": ["read"], "scheme": "ip", "id": f"::{n}"} for n in range(3_000)]
     acl.append({"permissions": ["read", "admin"], "scheme": "world", "id": "anyone"})
@@ -129,7 +131,7 @@ async def test_a_long_acl_is_decoded_while_its_response_is_encoded(api, monkeypa
 
 @pytest.mark.parametrize("first", ["world", "unknown"])
 def test_a_long_json_acl_is_freed_in_steps(first):
-    """Also after an invalid entry. Freeing 20,000 objects at once took 40 ms."""
+    """Freeing 20,000 objects at once takes 40 ms."""
     schemes = [first, *["world"] * 2_000]
     entries = [{"permissions": ["read"], "scheme": it, "id": "anyone"} for it in schemes]
     left = [len(entries)]
@@ -142,8 +144,10 @@ def test_a_long_json_acl_is_freed_in_steps(first):
 
 
 @pytest.mark.parametrize("size", [9 * forms.BASE64_AT_ONCE + it for it in (-1, 0, 1)])
-async def test_a_long_base64_value_is_decoded_in_turns(api, monkeypatch, size):
-    """With or without padding at the end of a piece."""
+async def test_a_long_base64_value_is_decoded_over_several_event_loop_iterations(
+    api, monkeypatch, size
+):
+    """The sizes give a last chunk with and without padding."""
     data = os.urandom(size)
     body = {"value": base64.b64encode(data).decode(), "encoding": "base64"}
     counts = _calls_per_turn(api, monkeypatch, base64, "b64decode")
@@ -156,7 +160,7 @@ async def test_a_long_base64_value_is_decoded_in_turns(api, monkeypatch, size):
 
 @pytest.mark.parametrize("bad", ["AA==", "AA!A", "AAéA"])
 async def test_a_long_value_that_is_not_base64_is_refused(api, bad):
-    """Padding at the end of a piece is not at the end of the value."""
+    """The value is decoded in chunks, and padding at the end of an inner chunk is invalid."""
     value = "A" * (forms.BASE64_AT_ONCE - 4) + bad + "A" * forms.BASE64_AT_ONCE
 
     refused = await api.refused("POST", "/v1/nodes/a", {"value": value, "encoding": "base64"})
@@ -173,7 +177,6 @@ async def test_a_long_value_that_is_not_base64_is_refused(api, bad):
     ],
 )
 async def test_too_many_operations_are_refused(api, item, count, status, detail):
-    """They are not all converted, or even decoded, first."""
     refused = await api.refused("POST", "/v1/transactions", {"operations": [item] * count})
 
     assert refused.status == status
@@ -193,7 +196,7 @@ async def test_too_many_operations_are_refused(api, item, count, status, detail)
 async def test_a_deep_path_is_routed_without_a_lookup_of_each_prefix(
     api, monkeypatch, method, prefix, status, allow
 ):
-    """One such request blocked the event loop for six seconds."""
+    """With aiohttp's lookup, one such request can block the event loop for six seconds."""
     peer = api.single.client()
     _multi(peer, (create("/a" * depth) for depth in range(1, 601)))
     monkeypatch.delattr(web.UrlDispatcher, "resolve")
@@ -203,8 +206,7 @@ async def test_a_deep_path_is_routed_without_a_lookup_of_each_prefix(
     assert (found.status, found.headers.get("Allow")) == (status, allow)
 
 
-async def test_an_abandoned_upload_is_no_server_error(api, caplog):
-    """It was logged with a traceback."""
+async def test_an_aborted_upload_is_not_logged_as_an_error(api, caplog):
     _, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(b"PUT /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999\r\n\r\nx")
     room = api.server.services.large_bodies
@@ -229,7 +231,7 @@ async def test_an_abandoned_upload_is_no_server_error(api, caplog):
     ids=["nested", "number", "operation"],
 )
 async def test_an_unusable_body_is_explained(api, text, detail):
-    """In the terms of the request, not of Python."""
+    """The message describes the request, not a Python exception."""
     headers = {"Content-Type": JSON}
 
     refused = await api.refused("POST", "/v1/transactions", data=text, headers=headers)
@@ -239,8 +241,10 @@ async def test_an_unusable_body_is_explained(api, text, detail):
 
 
 @pytest.mark.slow
-async def test_input_is_parsed_in_turns(api, monkeypatch):
-    """Here bodies in chunks of one byte, each with pipelined requests behind it."""
+async def test_input_of_different_connections_is_parsed_in_separate_loop_iterations(
+    api, monkeypatch
+):
+    """Each connection sends a body in one-byte chunks, followed by pipelined requests."""
     api.single.client().call(create("/a"))
     data = os.urandom(1_000)
     head = b"%b /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n"
@@ -266,8 +270,8 @@ async def test_input_is_parsed_in_turns(api, monkeypatch):
 
 
 @pytest.mark.parametrize("last", ["resume_reading", "release"])
-def test_the_socket_is_read_only_if_neither_aiohttp_nor_a_waiting_read_objects(last):
-    """Either one resuming it against the other would let input pile up without a bound."""
+def test_reading_resumes_only_after_aiohttp_resumes_and_held_input_is_released(last):
+    """If either alone resumed reading, buffered input could grow without limit."""
     reading = []
     gate = paced_input._Gate(
         SimpleNamespace(
@@ -285,7 +289,7 @@ def test_the_socket_is_read_only_if_neither_aiohttp_nor_a_waiting_read_objects(l
 
 @pytest.mark.parametrize("header", ["Application/JSON ; charset=utf-8", JSON + ";" * 8_000])
 async def test_parameters_of_the_content_type_are_not_parsed(api, monkeypatch, header):
-    """The second header took 700 ms."""
+    """Parsing the header with 8,000 semicolons would take 700 ms."""
     monkeypatch.setattr(web.Request, "content_type", None)
 
     await api.post("/v1/nodes/a", None, data=b"{}", headers={"Content-Type": header})
@@ -294,8 +298,8 @@ async def test_parameters_of_the_content_type_are_not_parsed(api, monkeypatch, h
 
 
 @pytest.mark.uncompiled
-async def test_a_long_queue_is_read_in_turns(api, monkeypatch):
-    """It is still counted and ordered as a whole."""
+async def test_a_long_lock_queue_is_read_over_several_event_loop_iterations(api, monkeypatch):
+    """The count and the order of the waiters still cover the whole queue."""
     monkeypatch.setattr(recipes, "NAMES_AT_ONCE", 500)
     peer = api.single.client()
     peer.call(create("/l", MARKS["lock"]))
@@ -311,8 +315,8 @@ async def test_a_long_queue_is_read_in_turns(api, monkeypatch):
 
 
 @pytest.mark.uncompiled
-async def test_scrapes_take_turns(api, monkeypatch):
-    """A hundred of them, beside 10,000 connections, took one iteration of 280 ms."""
+async def test_concurrent_metrics_scrapes_run_in_separate_event_loop_iterations(api, monkeypatch):
+    """With 10,000 connections, 100 scrapes in one iteration would take 280 ms."""
     scraped_in, totals = [], api.single.node.gateway.traffic.totals
     api.slow_down()
 
@@ -330,9 +334,7 @@ async def test_scrapes_take_turns(api, monkeypatch):
     assert len(set(scraped_in)) == 8
 
 
-async def test_a_body_without_a_length_is_refused_above_the_limit(api):
-    """Chunked transfer encoding."""
-
+async def test_a_chunked_body_above_the_size_limit_is_refused(api):
     async def body():
         for _ in range(BODY_BYTES_MAX // 100_000 + 1):
             yield bytes(100_000)
@@ -346,8 +348,10 @@ async def test_a_body_without_a_length_is_refused_above_the_limit(api):
 @pytest.mark.parametrize(
     ("step_bytes", "sizes"), [(30_000, [2, 2, 1]), (5_000, [1, 1, 1, 1, 1, 0])]
 )
-async def test_pages_of_services_are_bounded_by_their_members(api, monkeypatch, step_bytes, sizes):
-    """Every service is on one page with all its members, even if it is larger than a page."""
+async def test_a_page_of_services_is_limited_by_the_size_of_their_members(
+    api, monkeypatch, step_bytes, sizes
+):
+    """A service is never split across pages, even if it is larger than a page."""
     monkeypatch.setattr(recipes, "STEP_BYTES", step_bytes)
     peer, services = api.single.client(), [f"/s{number}" for number in range(5)]
     for path in services:
@@ -365,10 +369,9 @@ async def test_pages_of_services_are_bounded_by_their_members(api, monkeypatch, 
 
 
 @pytest.mark.parametrize(("turn", "status", "members"), [(0, 404, 0), (1, 200, 1)])
-async def test_a_service_is_not_read_after_its_acl_has_changed(
+async def test_reading_a_service_stops_when_access_is_revoked_during_the_request(
     api, monkeypatch, turn, status, members
 ):
-    """While the request waits for its first turn, or for a later one."""
     peer, turns, take_turn = api.single.client(), [], Call.take_turn
     _multi(peer, [create("/s", MARKS["group"]), create("/s/a"), create("/s/b")])
 
@@ -387,7 +390,9 @@ async def test_a_service_is_not_read_after_its_acl_has_changed(
 
 @pytest.mark.parametrize("url", ["/v1/services/s", "/v1/services"])
 async def test_a_service_is_read_at_one_revision(api, monkeypatch, url):
-    """Every member changes at each pause, and there are more than a usual step reads."""
+    """Every member changes whenever the handler yields, and there are more members than one step
+    usually reads.
+    """
     peer, paths = api.single.client(), [f"/s/{number}" for number in range(300)]
     _multi(peer, [create("/s", MARKS["group"]), *map(create, paths)])
     values = itertools.count()
@@ -404,8 +409,7 @@ async def test_a_service_is_read_at_one_revision(api, monkeypatch, url):
     assert len({it["value"] for it in members}) == 1
 
 
-async def test_the_past_is_scanned_in_steps_within_one_transaction(api):
-    """Its changes were all decoded at once."""
+async def test_a_read_at_a_past_revision_scans_a_large_transaction_in_steps(api):
     peer, paths, revision = _directory(api, 900)
     _multi(peer, (rq.Delete(path, -1) for path in paths))
     views = api.single.node.views
@@ -418,8 +422,7 @@ async def test_the_past_is_scanned_in_steps_within_one_transaction(api):
     assert names == [path[3:] for path in paths]
 
 
-async def test_a_past_listing_ignores_changes_between_its_steps(api, monkeypatch):
-    """A child that changed meanwhile was shown with its new stat."""
+async def test_a_listing_at_a_past_revision_ignores_concurrent_changes(api, monkeypatch):
     peer, paths, revision = _directory(api, 3)
     take_turn = Call.take_turn
 
@@ -436,7 +439,7 @@ async def test_a_past_listing_ignores_changes_between_its_steps(api, monkeypatch
 
 @pytest.mark.slow
 async def test_a_page_of_history_searches_few_large_transactions(api):
-    """A thousand of them blocked the event loop for seconds. Later pages have the rest."""
+    """Searching a thousand would block the event loop for seconds. Later pages return the rest."""
     peer, paths, first = _directory(api, 1_000)
     revisions = [_multi(peer, (put(path, bytes(100)) for path in paths)) for _ in range(12)]
 
@@ -448,8 +451,7 @@ async def test_a_page_of_history_searches_few_large_transactions(api):
     assert [it["revision"] for it in whole["changes"]] == [*reversed(revisions), first]
 
 
-async def test_history_of_a_path_that_occurs_in_other_changes(api):
-    """As a prefix of another path, or within a value."""
+async def test_history_omits_changes_that_contain_the_path_only_as_a_prefix_or_value(api):
     peer = api.single.client()
     others = [create(f"/a{number}", b"/a") for number in range(10)]
     _multi(peer, [*others, create("/a", b"1"), create("/a/a"), put("/a", b"2")])
@@ -459,8 +461,8 @@ async def test_history_of_a_path_that_occurs_in_other_changes(api):
     assert [(it["kind"], it["value"]) for it in changes] == [("data", "2"), ("created", "1")]
 
 
-async def test_a_backup_is_sent_one_chunk_per_turn(api, monkeypatch):
-    """A client that read fast got all of it in one iteration of the event loop."""
+async def test_a_backup_is_sent_one_chunk_per_event_loop_iteration(api, monkeypatch):
+    """Otherwise a fast client would block the event loop for the whole download."""
     data, read_in = os.urandom(4 * CHUNK_BYTES), []
     api.slow_down()
     meta = SimpleNamespace(index=1, length=len(data), checksum=bytes(32))
@@ -478,8 +480,12 @@ async def test_a_backup_is_sent_one_chunk_per_turn(api, monkeypatch):
 
 
 @pytest.mark.uncompiled
-async def test_the_start_of_a_page_of_history_is_searched_in_turns(api, monkeypatch):
-    """A ``before`` that did not change the znode had 500 large transactions read in one step."""
+async def test_the_search_for_the_start_of_a_history_page_yields_to_the_event_loop(
+    api, monkeypatch
+):
+    """If the revision ``before`` did not change the znode, the search may have to read hundreds of
+    large transactions.
+    """
     monkeypatch.setattr(history, "SEARCHED_BYTES", 1)
     peer, paths, first = _directory(api, 20)
     before = peer.call(create("/other")).revision

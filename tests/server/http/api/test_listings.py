@@ -1,4 +1,4 @@
-"""Children in pages, counts, searches: now and in the past."""
+"""Paged child listings, counts, searches and history, at the current and at past revisions."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PRIVATE = [{"permissions": ["read"], "scheme": "auth", "id": ""}]
 
 
 async def fill(api: Api, *paths: str) -> int:
-    """Create nodes; the revision of the last."""
+    """Create znodes and return the revision of the last one."""
     revision = 0
     for path in paths:
         revision = (await api.post(f"/v1/nodes/{path}", {"value": path}))["revision"]
@@ -40,8 +40,7 @@ async def names(api: Api, path: str) -> list[str]:
         after = page["next"]
 
 
-async def test_children_come_in_pages_with_their_stats(api: Api) -> None:
-    """In byte order; stats can be left out."""
+async def test_children_are_listed_in_sorted_pages_with_optional_stats(api: Api) -> None:
     await fill(api, "d", "d/b", "d/a", "d/c", "d/z", "d/m")
     page = await api.get("/v1/children/d?limit=2")
     assert [child["name"] for child in page["children"]] == ["a", "b"]
@@ -67,14 +66,13 @@ async def test_children_come_in_pages_with_their_stats(api: Api) -> None:
         pytest.param("child=a&" * 101 + "limit=200", id="101 names"),
     ],
 )
-async def test_pages_have_bounds(api: Api, query: str) -> None:
-    """And say so."""
+async def test_an_invalid_limit_or_child_parameter_is_refused(api: Api, query: str) -> None:
     assert (await api.refused("GET", f"/v1/children/?{query}")).status == 400
 
 
-async def test_what_is_private_stays_so(api: Api) -> None:
-    """A child whose ACL hides it shows its name, as in any listing, and no more; below a hidden
-    node not even that."""
+async def test_an_unreadable_child_is_listed_by_name_only_and_its_subtree_is_hidden(
+    api: Api,
+) -> None:
     await fill(api, "d")
     acl = {"acl": [*PRIVATE, {"permissions": ["create"], "scheme": "auth", "id": ""}]}
     await api.post("/v1/nodes/d/hidden", acl, headers=ANN)
@@ -98,7 +96,7 @@ def text(start, *, truncated=False):
     return {"kind": "text", "text": start, "truncated": truncated}
 
 
-async def test_previews_show_text_and_name_other_values(api):
+async def test_previews_show_text_and_label_binary_and_compressed_values(api):
     cases = {
         "empty": (b"", text("")),
         "lines": (b"a\n\tb", text("a\n\tb")),
@@ -129,8 +127,7 @@ async def test_previews_of_pages_and_of_chosen_children_obey_acls(api, is_past):
     assert (await api.refused("GET", f"/v1/children/d/key?{when}&child=a")).status == 403
 
 
-async def test_search_goes_on_where_it_stopped(api: Api) -> None:
-    """Limits truncate, nothing is lost or told twice."""
+async def test_a_paged_search_returns_each_match_exactly_once(api: Api) -> None:
     await fill(api, "s", *(f"s/node-{number}" for number in range(5)), "s/other")
     found: list[str] = []
     after = ""
@@ -145,14 +142,12 @@ async def test_search_goes_on_where_it_stopped(api: Api) -> None:
         assert (await api.refused("GET", f"/v1/search?{query}")).status in {400, 404}
 
 
-async def test_counts(api: Api) -> None:
-    """Of all below, whatever the depth."""
+async def test_count_includes_descendants_at_every_depth(api: Api) -> None:
     await fill(api, "c", "c/a", "c/a/b", "c/d")
     assert (await api.get("/v1/count/c"))["count"] == 3
 
 
-async def test_history_says_who_when_and_from_where(api: Api) -> None:
-    """Newest first, in pages."""
+async def test_history_lists_changes_newest_first_with_user_address_and_session(api: Api) -> None:
     await fill(api, "h")
     await api.ask("PUT", "/v1/nodes/h", {"value": "2"}, headers=ANN)
     await api.ask("DELETE", "/v1/nodes/h")
@@ -185,8 +180,7 @@ async def test_history_without_values_has_full_pages(api):
     assert not any("value" in change for change in told["changes"])
 
 
-async def test_the_tree_as_of_a_revision(api: Api) -> None:
-    """Values, stats and children, whatever has happened since."""
+async def test_reads_at_a_past_revision_are_unaffected_by_later_changes(api: Api) -> None:
     await fill(api, "p", "p/kept", "p/changed", "p/gone", "p/again")
     then = (await api.ask("PUT", "/v1/nodes/p/changed", {"value": "old"})).json["revision"]
     await api.ask("PUT", "/v1/nodes/p/changed", {"value": "new"})
@@ -206,7 +200,7 @@ async def test_the_tree_as_of_a_revision(api: Api) -> None:
         assert (read["value"], read["revision"]) == (value, then)
     assert (await api.refused("GET", f"/v1/nodes/p/later?revision={then}")).status == 404
 
-    # Changes after the first look are seen by the next.
+    # Changes made after the first read do not affect later reads of that revision.
     await api.ask("PUT", "/v1/nodes/p/kept", {"value": "new too"})
     await api.ask("DELETE", "/v1/nodes/p/kept")
     assert (await api.get(f"/v1/nodes/p/kept?revision={then}"))["value"] == "p/kept"
@@ -214,8 +208,7 @@ async def test_the_tree_as_of_a_revision(api: Api) -> None:
     assert (await api.refused("GET", f"/v1/nodes/p?revision={then + 1_000}")).status == 400
 
 
-async def test_the_past_knows_how_many_children_there_were(api: Api) -> None:
-    """And how many had been created: as the stat was read then."""
+async def test_a_stat_at_a_past_revision_has_the_child_counters_of_that_revision(api: Api) -> None:
     await fill(api, "d", "d/a", "d/b", "d/c", "other")
     await api.ask("DELETE", "/v1/nodes/d/b")
     then = await api.get("/v1/nodes/d")
@@ -235,8 +228,7 @@ async def test_the_past_knows_how_many_children_there_were(api: Api) -> None:
         await fill(api, "d", "d/a")
 
 
-async def test_the_past_has_acls_too(api: Api) -> None:
-    """What was private then stays so, and what is private now."""
+async def test_a_read_at_a_past_revision_must_pass_the_past_and_the_current_acl(api: Api) -> None:
     await api.post("/v1/nodes/a", {"value": "x", "acl": PRIVATE}, headers=ANN)
     made = await api.post("/v1/nodes/b", {"value": "x"})
     private = [{"permissions": ["read"], "scheme": "digest", "id": "bob:x"}]
@@ -249,8 +241,10 @@ async def test_the_past_has_acls_too(api: Api) -> None:
     assert (await api.get("/v1/history/a"))["changes"] == []
 
 
-async def test_sessions_tell_no_names_from_a_closed_directory(api: Api) -> None:
-    """How many nodes one owns is no secret; the super user sees which."""
+async def test_session_details_omit_paths_under_a_parent_that_the_caller_cannot_read(
+    api: Api,
+) -> None:
+    """The number of a session's ephemerals is public, and the superuser sees all paths."""
     own = {**ANN, **await api.lease(headers=ANN)}
     session = int(own["Coord-Session"].partition(".")[0])
     acl = [{"permissions": ["read", "create", "delete"], "scheme": "auth", "id": ""}]
@@ -278,7 +272,7 @@ async def test_sessions_tell_no_names_from_a_closed_directory(api: Api) -> None:
 
 
 async def _stranger(api: Api, request: rq.Admin) -> Any:
-    """The answer to a client of the native protocol."""
+    """The reply that an anonymous client of the native protocol gets."""
     return Peer(api.single).call(request).body
 
 

@@ -1,4 +1,4 @@
-"""A request that does not wait blocks no free lock, and a program that polls still gets it."""
+"""A lock request without ``wait_ms`` does not block a free lock, but polling still acquires it."""
 
 from __future__ import annotations
 
@@ -73,8 +73,10 @@ async def skip_s(api, sessions, seconds):
 @pytest.mark.parametrize(
     ("seen_s", "next_s", "stays"), [(10, 18, True), (66, 22, True), (66, 70, False)]
 )
-async def test_a_poller_may_back_off_or_use_other_servers(api, sessions, seen_s, next_s, stays):
-    """Behind a load balancer, a server sees only some of the polls."""
+async def test_a_poller_stays_queued_for_a_time_that_depends_on_its_poll_interval(
+    api, sessions, seen_s, next_s, stays
+):
+    """A poller may back off, and behind a load balancer a server sees only some of the polls."""
     holder, poller, _ = sessions
     first = await api.post(LOCK, {}, headers=poller)
     await skip_s(api, [holder, poller], seen_s)
@@ -96,15 +98,15 @@ async def test_a_waiter_keeps_its_position_and_single_attempts_do_not_pile_up(ap
 
 
 @pytest.mark.parametrize("is_own", [True, False])
-async def test_a_look_with_the_waiters_session_is_a_poll(api, sessions, is_own):
+async def test_a_get_with_the_waiters_session_keeps_the_waiter_in_the_queue(api, sessions, is_own):
     holder, waiter, other = sessions
     await api.post(LOCK, {}, headers=waiter)
     for _ in range(3):
         await skip_s(api, sessions, 10)
-        for _ in range(2):  # The second look must not shorten the interval.
+        for _ in range(2):  # The second GET must not shorten the interval.
             told = await api.ask("GET", LOCK, headers=waiter if is_own else other)
         await api.ask("DELETE", LOCK, headers=holder)
     assert told.json.get("waiting", 0) == is_own
     assert (await api.post(LOCK, {"wait_ms": 1}, headers=other))["granted"] != is_own
-    await skip_s(api, sessions, 70)  # The waiter no longer looks.
+    await skip_s(api, sessions, 70)  # The waiter no longer polls.
     assert (await api.post(LOCK, {"wait_ms": 30_000}, headers=other))["granted"]

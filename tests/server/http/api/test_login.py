@@ -1,4 +1,4 @@
-"""Signing in: who may, what the cookie is good for, and what other sites cannot do with it."""
+"""Browser logins: the cookie, CSRF protection, and which connections may carry passwords."""
 
 from __future__ import annotations
 
@@ -17,19 +17,20 @@ OWN = [{"permissions": ["read", "write", "delete", "create", "admin"], "scheme":
 
 
 async def sign_in(api: Api, **who: str) -> Any:
-    """What the page learns; the cookie stays with the client."""
+    """Log in, and return the reply with the cookie under ``headers``."""
     found = await api.ask("POST", "/v1/login", {**ANN, **who})
     assert found.status == 200
     cookie = found.headers["Set-Cookie"]
     assert "HttpOnly" in cookie
     assert "SameSite=Strict" in cookie
-    # A client library keeps no cookies of addresses.
+    # aiohttp does not store cookies for IP addresses.
     name, _, value = cookie.partition(";")[0].partition("=")
     return {**found.json, "headers": {"Cookie": f"{name}={value}"}}
 
 
-async def test_a_page_signs_in_and_changes_what_is_its_user_s(api: Api) -> None:
-    """With the cookie and the token that only it knows."""
+async def test_a_login_cookie_allows_reads_and_with_the_csrf_token_writes_until_logout(
+    api: Api,
+) -> None:
     assert (await api.get("/v1/login"))["user"] is None
     login = await sign_in(api)
     assert (login["user"], login["super"]) == ("ann", False)
@@ -48,11 +49,11 @@ async def test_a_page_signs_in_and_changes_what_is_its_user_s(api: Api) -> None:
     assert (await api.refused("GET", "/v1/nodes/own", headers=cookie)).status == 403
     late = await api.refused("PUT", "/v1/nodes/own", {"value": "y"}, headers=change)
     assert (late.status, late.json["code"]) == (401, "auth-failed")
-    assert late.headers["WWW-Authenticate"].startswith("Coord ")  # No dialog of the browser's.
+    assert late.headers["WWW-Authenticate"].startswith("Coord ")  # No browser login dialog.
 
 
-async def test_a_login_that_is_forgotten_stands_in_nobody_s_way(api: Api) -> None:
-    """A node that was started again knows none, and a page cannot take back its cookie."""
+async def test_an_unknown_login_cookie_does_not_prevent_login_or_logout(api: Api) -> None:
+    """A restart discards all logins, and a page cannot delete its HttpOnly cookie."""
     old = {"Cookie": "coord_login=of-a-former-life", "Coord-Csrf": "x"}
     assert (await api.refused("PUT", "/v1/nodes/x", {}, headers=old)).status == 401
     assert (await api.ask("POST", "/v1/login", ANN, headers=old)).json["user"] == "ann"
@@ -61,8 +62,7 @@ async def test_a_login_that_is_forgotten_stands_in_nobody_s_way(api: Api) -> Non
     assert 'coord_login=""' in out.headers["Set-Cookie"]
 
 
-async def test_only_its_own_page_ends_a_login(api: Api) -> None:
-    """Others do not know its token, or say where they come from."""
+async def test_logout_requires_the_csrf_token_and_is_refused_from_other_sites(api: Api) -> None:
     cookie = (await sign_in(api))["headers"]
     assert (await api.refused("DELETE", "/v1/login", headers=cookie)).status == 401
     for method, body in (("POST", ANN), ("DELETE", None)):
@@ -71,8 +71,7 @@ async def test_only_its_own_page_ends_a_login(api: Api) -> None:
     assert (await api.get("/v1/login", headers=cookie))["user"] == "ann"
 
 
-async def test_the_super_user_is_told_so(api: Api) -> None:
-    """Its page may show what others' does not."""
+async def test_the_login_reply_shows_whether_the_user_is_the_superuser(api: Api) -> None:
     assert (await sign_in(api, user="root", password="toor"))["super"] is True
     assert (await sign_in(api, user="root", password="root"))["super"] is False
 
@@ -87,21 +86,21 @@ async def test_the_super_user_is_told_so(api: Api) -> None:
         {"Origin": "http://127.0.0.1:1"},
     ],
 )
-async def test_other_sites_are_refused(api: Api, headers: dict[str, str]) -> None:
-    """Whoever the browser is signed in as."""
+async def test_a_write_from_another_origin_is_refused_as_csrf(
+    api: Api, headers: dict[str, str]
+) -> None:
     refused = await api.refused("POST", "/v1/nodes/x", {}, headers=headers)
     assert (refused.status, refused.json["code"]) == (403, "csrf")
     assert (await api.refused("GET", "/v1/nodes/x")).status == 404
 
 
-async def test_our_own_page_is_not_another_site(api: Api) -> None:
-    """Its origin is the host that it asks."""
+async def test_a_same_origin_write_is_accepted(api: Api) -> None:
     headers = {"Sec-Fetch-Site": "same-origin", "Origin": f"http://127.0.0.1:{api.port}"}
     await api.post("/v1/nodes/x", {}, headers=headers)
 
 
-async def test_a_form_cannot_post(api: Api) -> None:
-    """What a page elsewhere can send without being asked for leave is no JSON."""
+async def test_a_post_with_a_form_content_type_is_refused_with_415(api: Api) -> None:
+    """Another site can send these content types without a CORS preflight."""
     for kind in ("text/plain", "application/x-www-form-urlencoded", "multipart/form-data"):
         headers = {"Content-Type": kind}
         async with api.client.post(
@@ -115,13 +114,15 @@ async def test_a_form_cannot_post(api: Api) -> None:
     [{}, {"user": "ann"}, {"user": "", "password": "x"}, {"user": "a:b", "password": "x"},
      {"user": "a", "password": "x" * 2_000}, {"user": 3, "password": "x"}],
 )  # fmt: skip
-async def test_what_is_no_user_is_refused(api: Api, body: dict[str, Any]) -> None:
-    """With a reason that does not repeat it."""
+async def test_a_login_with_a_missing_or_invalid_user_or_password_is_refused(
+    api: Api, body: dict[str, Any]
+) -> None:
     assert (await api.refused("POST", "/v1/login", body)).status == 400
 
 
-async def test_logins_are_bounded_and_end(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The oldest is forgotten; none outlives its time."""
+async def test_logins_expire_and_the_oldest_is_evicted_at_the_limit(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(logins, "LOGINS_MAX", 2)
     known = [await sign_in(api) for _ in range(3)]
     told = [(await api.get("/v1/login", headers=each["headers"]))["user"] for each in known]
@@ -160,18 +161,17 @@ def asked_from(host: str, **headers: str) -> web.Request:
         ("192.0.2.1", {"X_Forwarded_Proto": "https"}, False),
     ],
 )
-def test_passwords_come_from_where_nobody_listens(
+def test_plain_http_is_confidential_only_from_loopback_or_a_trusted_network(
     host: str, headers: dict[str, str], takes: bool
 ) -> None:
-    """This machine, networks that are trusted, or TLS before a proxy there."""
+    """A proxy at such an address must also report that its client used HTTPS."""
     trust = Trust(["172.16.0.0/12"])
     assert trust.is_confidential(asked_from(host, **headers)) is takes
 
 
-async def test_a_password_that_anybody_could_read_is_not_taken(
+async def test_a_password_over_an_insecure_connection_is_refused(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither to sign in nor with a request."""
     headers = {"X-Forwarded-For": "192.0.2.1"}
     refused = await api.refused("POST", "/v1/login", ANN, headers=headers)
     assert (refused.status, refused.json["code"]) == (403, "not-secure")
@@ -183,7 +183,7 @@ async def test_a_password_that_anybody_could_read_is_not_taken(
         assert (await api.refused("GET", "/v1/nodes/", headers=header)).status == 400
 
 
-async def test_a_login_says_whether_the_password_was_checked(api: Api) -> None:
+async def test_the_login_reply_shows_whether_the_password_was_verified(api: Api) -> None:
     """A mistyped password of the superuser gives a digest identity of that name."""
     assert not (await sign_in(api))["verified"]
     assert (await sign_in(api, user="root", password="toor"))["verified"]
@@ -191,7 +191,7 @@ async def test_a_login_says_whether_the_password_was_checked(api: Api) -> None:
 
 
 async def test_a_login_inside_another_cookie_s_value_needs_its_csrf_token(api: Api) -> None:
-    """Such a cookie authenticated a write, but the check of the CSRF token did not see it."""
+    """If authentication found this login but the CSRF check did not, the write would succeed."""
     cookie = (await sign_in(api))["headers"]["Cookie"]
     quoted = {"Cookie": f'other="a; {cookie}; b"'}
     assert (await api.ask("POST", "/v1/nodes/x", {"acl": OWN}, headers=quoted)).status == 401

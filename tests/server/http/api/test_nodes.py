@@ -1,4 +1,4 @@
-"""Single nodes over HTTP: values of any bytes, versions, levels, guards, who may do what."""
+"""Single znodes over HTTP: binary values, versions, read levels, transactions and ACLs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ BYTES = "application/octet-stream"
 
 
 async def test_a_node_is_created_read_replaced_and_deleted(api: Api) -> None:
-    """Each answer says what the next request needs."""
     made = await api.post("/v1/nodes/app", {"value": "öne"})
     assert made["path"] == "/app"
     assert made["stat"]["created_revision"] == made["revision"]
@@ -42,8 +41,7 @@ async def test_a_node_is_created_read_replaced_and_deleted(api: Api) -> None:
     ] == "znode /no does not exist"
 
 
-async def test_values_are_bytes(api: Api) -> None:
-    """Raw both ways, and in base64 inside JSON."""
+async def test_a_binary_value_round_trips_as_raw_bytes_and_as_base64(api: Api) -> None:
     async with api.client.put(
         api.url("/v1/nodes/raw?create=true"), data=BINARY, headers={"Content-Type": BYTES}
     ) as answer:
@@ -60,8 +58,8 @@ async def test_values_are_bytes(api: Api) -> None:
     assert (await api.get("/v1/nodes/raw"))["value"] == read["value"]
 
 
-async def test_a_megabyte_fits_and_no_more(api: Api) -> None:
-    """The bound of the native wire, however the value travels."""
+async def test_a_value_of_one_mib_or_more_is_refused_with_413(api: Api) -> None:
+    """The native protocol has the same limit."""
     headers = {"Content-Type": BYTES}
     largest = b"x" * 0xFFFFF
     async with api.client.put(
@@ -81,7 +79,7 @@ async def test_a_megabyte_fits_and_no_more(api: Api) -> None:
 
 
 async def test_a_compressed_body_is_refused(api: Api) -> None:
-    """Whole or cut off: what it would unfold to has no bound, and a part of it is no value."""
+    """The decompressed size has no limit, and a truncated body would give a partial value."""
     await api.post("/v1/nodes/kept", {"value": "as it was"})
     packed = gzip.compress(b"other")
     for body in (packed, packed[:1], b"no gzip"):
@@ -93,8 +91,7 @@ async def test_a_compressed_body_is_refused(api: Api) -> None:
     assert (await api.ask("PUT", "/v1/nodes/kept", data=b"new", headers=plain)).status == 200
 
 
-async def test_a_body_in_broken_pieces_is_refused(api: Api) -> None:
-    """And nothing of it is stored."""
+async def test_a_body_with_invalid_chunked_encoding_is_refused_and_not_stored(api: Api) -> None:
     await api.post("/v1/nodes/kept", {"value": "as it was"})
     reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(
@@ -108,24 +105,21 @@ async def test_a_body_in_broken_pieces_is_refused(api: Api) -> None:
     assert (await api.get("/v1/nodes/kept"))["value"] == "as it was"
 
 
-async def test_names_of_any_characters(api: Api) -> None:
-    """Percent-encoded, name by name."""
+async def test_percent_encoded_characters_in_a_path_are_decoded(api: Api) -> None:
     await api.post("/v1/nodes/a%20b%2525%C3%BC%3F", {"value": "x"})
     read = await api.get("/v1/nodes/a%20b%2525%C3%BC%3F")
     assert read["path"] == "/a b%25ü?"
 
 
 @pytest.mark.parametrize("path", ["a//b", "a/", "a/../b", "%00", "a/."])
-async def test_paths_that_cannot_be_are_refused(api: Api, path: str) -> None:
-    """As on the native wire."""
+async def test_invalid_paths_are_refused(api: Api, path: str) -> None:
     async with api.client.get(
         f"http://127.0.0.1:{api.port}/v1/nodes/{path}",
     ) as answer:
         assert answer.status in {400, 404}
 
 
-async def test_put_with_create_makes_what_is_missing(api: Api) -> None:
-    """And replaces what is there; it cannot promise a version as well."""
+async def test_put_with_create_creates_or_replaces_and_refuses_a_version(api: Api) -> None:
     first = await api.ask("PUT", "/v1/nodes/a?create=true", {"value": "1"})
     second = await api.ask("PUT", "/v1/nodes/a?create=true", {"value": "2"})
     assert [first.json["created"], second.json["created"]] == [True, False]
@@ -133,8 +127,7 @@ async def test_put_with_create_makes_what_is_missing(api: Api) -> None:
     assert both.status == 400
 
 
-async def test_parents_modes_and_times_to_live(api: Api) -> None:
-    """What the tree offers."""
+async def test_create_supports_make_parents_sequential_names_and_ttls(api: Api) -> None:
     made = await api.post("/v1/nodes/x/y/z", {"make_parents": True})
     assert made["path"] == "/x/y/z"
     names = [
@@ -150,8 +143,7 @@ async def test_parents_modes_and_times_to_live(api: Api) -> None:
     assert (await api.refused("DELETE", "/v1/nodes/x")).json["code"] == "not-empty"
 
 
-async def test_a_subtree_goes_children_first(api: Api) -> None:
-    """All of it, and the answer says how much."""
+async def test_a_recursive_delete_removes_the_subtree_and_returns_the_count(api: Api) -> None:
     for path in ("t", "t/a", "t/a/b", "t/c"):
         await api.post(f"/v1/nodes/{path}", {})
     gone = await api.ask("DELETE", "/v1/nodes/t?recursive=true")
@@ -161,7 +153,7 @@ async def test_a_subtree_goes_children_first(api: Api) -> None:
 
 
 async def test_a_path_that_exceeds_a_batch_is_deleted_alone(api: Api, monkeypatch) -> None:
-    """An empty transaction came first, and its revision was reported as one of the deletes."""
+    """No empty transaction may precede the delete, or its revision would be reported too."""
     monkeypatch.setattr(deletes, "BATCH_BYTES", 3)
     await api.post("/v1/nodes/long", {})
     gone = (await api.ask("DELETE", "/v1/nodes/long?recursive=true")).json
@@ -169,23 +161,22 @@ async def test_a_path_that_exceeds_a_batch_is_deleted_alone(api: Api, monkeypatc
 
 
 @pytest.mark.parametrize("level", ["linearizable", "session", "stale"])
-async def test_reads_of_every_level(api: Api, level: str) -> None:
-    """A level that is none is refused."""
+async def test_every_read_level_is_accepted_and_an_unknown_level_is_refused(
+    api: Api, level: str
+) -> None:
     await api.post("/v1/nodes/l", {"value": "v"})
     assert (await api.get(f"/v1/nodes/l?level={level}"))["value"] == "v"
     assert (await api.refused("GET", f"/v1/nodes/l?level={level}x")).status == 400
 
 
-async def test_a_read_waits_for_the_revision_it_must_not_miss(api: Api) -> None:
-    """At least what is named; what is unknown is refused at once."""
+async def test_a_read_with_min_revision_returns_at_least_that_revision(api: Api) -> None:
     made = await api.post("/v1/nodes/m", {})
     read = await api.get(f"/v1/nodes/m?level=stale&min_revision={made['revision']}")
     assert read["revision"] >= made["revision"]
     assert (await api.refused("GET", "/v1/nodes/m?least=3")).status == 400
 
 
-async def test_acls_decide(api: Api) -> None:
-    """A user's node is the user's; everybody else is refused, and sees no hash."""
+async def test_acls_are_enforced_and_password_hashes_are_masked_for_other_users(api: Api) -> None:
     acl = [{"permissions": ["read", "write", "admin"], "scheme": "auth", "id": ""}]
     await api.post("/v1/nodes/own", {"value": "x", "acl": acl}, headers=ANN)
 
@@ -225,8 +216,7 @@ async def test_acls_decide(api: Api) -> None:
         b"\xff",
     ],
 )
-async def test_bodies_that_say_nothing_are_refused(api: Api, body: bytes) -> None:
-    """With a reason, whatever they are."""
+async def test_a_malformed_body_is_refused_with_400_and_a_reason(api: Api, body: bytes) -> None:
     headers = {"Content-Type": "application/json"}
     async with api.client.post(api.url("/v1/nodes/bad"), data=body, headers=headers) as answer:
         assert answer.status == 400
@@ -234,8 +224,8 @@ async def test_bodies_that_say_nothing_are_refused(api: Api, body: bytes) -> Non
 
 
 @pytest.mark.parametrize("acl", [None, []])
-async def test_what_generated_clients_send_for_unset_is_unset(api, acl):
-    """An empty ACL is like an omitted one, and what a write replaces is still required."""
+async def test_null_fields_and_an_empty_acl_are_treated_as_omitted(api, acl):
+    """Generated clients send these for unset fields. A write still requires its value or ACL."""
     own = [{"scheme": "ip", "id": "127.0.0.1", "permissions": ["read", "write", "create", "admin"]}]
     await api.post("/v1/nodes/a", {"value": "x", "acl": [own[0] | {"password": None}]})
     await api.post("/v1/nodes/a/plain", {"acl": None, "note": "x"})
@@ -259,7 +249,6 @@ async def test_what_generated_clients_send_for_unset_is_unset(api, acl):
 
 
 async def test_transactions_are_all_or_nothing(api: Api) -> None:
-    """Each operation's result, or which one failed."""
     done = await api.post(
         "/v1/transactions",
         {
@@ -295,14 +284,13 @@ async def test_transactions_are_all_or_nothing(api: Api) -> None:
      {"op": "compare", "path": "/", "field": "version", "operand": "1"},
      {"op": "guard", "path": "/"}],
 )  # fmt: skip
-async def test_operations_that_are_none_are_refused(api: Api, operation: object) -> None:
-    """Before anything is tried."""
+async def test_a_malformed_transaction_operation_is_refused(api: Api, operation: object) -> None:
     refused = await api.refused("POST", "/v1/transactions", {"operations": [operation]})
     assert (refused.status, refused.json["code"]) == (400, "bad-arguments")
 
 
-async def test_the_longest_path_can_be_named(api: Api) -> None:
-    """Percent-encoded it is three times as long; anything longer is refused in order."""
+async def test_the_longest_path_fits_in_a_url_and_a_much_longer_url_gets_400(api: Api) -> None:
+    """Percent-encoding makes the path three times as long."""
     long = "/".join(["%C3%BC" * 240] * 136)
     missing = await api.refused("GET", f"/v1/nodes/{long}")
     assert missing.status == 404
@@ -310,10 +298,9 @@ async def test_the_longest_path_can_be_named(api: Api) -> None:
         assert endless.status == 400
 
 
-async def test_who_speaks_no_http_is_not_logged_at_length(
+async def test_invalid_http_gets_400_and_logs_no_traceback(
     api: Api, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Anybody can send anything."""
     reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(b"GET / HTTP/9.9\r\n\x00\r\n\r\n")
     assert (await reader.readline()).startswith(b"HTTP/1.0 400")
@@ -322,10 +309,9 @@ async def test_who_speaks_no_http_is_not_logged_at_length(
 
 
 @pytest.mark.uncompiled
-async def test_without_a_quorum_stale_reads_are_served(
+async def test_without_a_quorum_stale_reads_are_served_and_other_requests_get_503(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The rest is refused at once, with what to do."""
     await api.post("/v1/nodes/q", {"value": "x"})
     liveness = api.single.node.gateway.liveness
     monkeypatch.setattr(liveness, "_review", lambda _: None)
@@ -343,8 +329,9 @@ async def test_without_a_quorum_stale_reads_are_served(
     assert (await api.get("/v1/children/?level=stale"))["children"]
 
 
-async def test_little_of_the_past_is_kept(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As much as one look may need, and nothing that nobody looks at."""
+async def test_the_cache_of_past_revisions_is_limited_and_evicts_unused_entries(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(as_of, "PATHS_MAX", 4)
     pasts = api.server.services.pasts
     revisions = [(await api.post(f"/v1/nodes/{name}", {}))["revision"] for name in "abcd"]

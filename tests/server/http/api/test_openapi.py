@@ -1,6 +1,6 @@
-"""What /v1/openapi.json says is what the API does: requests made from it, answers held against it.
+"""The API conforms to /v1/openapi.json, checked with requests that are generated from it.
 
-Runs the same requests in every run; ``make http-api`` asks for more, at random.
+Every run sends the same requests; ``make http-api`` sends more, at random.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ ENDLESS: Final = "/v1/watch/{path}"
 
 
 def answered(_: Any, response: Any, __: Any) -> None:
-    """503 says what is to be waited for; 500 would be a defect."""
+    """503 is a legitimate temporary error; 500 would be a defect."""
     assert response.status_code != 500
 
 
@@ -62,7 +62,7 @@ OPERATIONS: Final[list[Any]] = [
 
 
 class Served:
-    """A node that runs in a thread of its own, so that a test may block."""
+    """A server that runs in a separate thread, so that a test may block."""
 
     def __init__(self) -> None:
         self._sock = socket.create_server(("127.0.0.1", 0))
@@ -100,7 +100,7 @@ def served() -> Iterator[Served]:
 
 @pytest.fixture(scope="module")
 def handle(served: Served) -> str:
-    """Of a session that outlives the module."""
+    """The handle of a session that stays open for all tests of the module."""
     body = {"timeout_ms": 60_000}
     opened = requests.post(f"{served.url}/v1/sessions", json=body, timeout=30).json()
     told: str = opened["handle"]
@@ -119,11 +119,9 @@ SAMPLE: Final = [
     sampled(CASES, SAMPLE),
     ids=[f"{mode.value}-{it.label}" for mode, it in CASES],
 )
-def test_requests_made_from_the_description(
+def test_generated_valid_and_invalid_requests_get_documented_responses_and_no_500(
     operation: Any, mode: GenerationMode, served: Served, handle: str
 ) -> None:
-    """As it says or against it: the answer was announced, and is no failure of the node's."""
-
     @settings(
         max_examples=EXAMPLES,
         deadline=None,
@@ -139,11 +137,11 @@ def test_requests_made_from_the_description(
         answer = case.call(base_url=served.url, timeout=30)
         case.validate_response(answer, checks=CHECKS)
 
-    with contextlib.suppress(Unsatisfiable):  # Some take nothing that could be wrong.
+    with contextlib.suppress(Unsatisfiable):  # Some operations have no invalid input.
         ask()
 
 
-def test_the_description_admits_the_largest_session_id() -> None:
+def test_the_openapi_schema_accepts_the_largest_session_id() -> None:
     """Session ids are revisions, which have 16 digits after a restore."""
     operation = document(ENDPOINTS, "0")["paths"]["/v1/sessions/{session}"]["delete"]
     schemas = {it["name"]: it["schema"] for it in operation["parameters"]}

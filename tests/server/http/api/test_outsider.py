@@ -513,10 +513,10 @@ async def scene(api, monkeypatch):
     indirect=["api"],
 )
 @pytest.mark.parametrize("options_max", sampled([3, None], [3]), ids=["sample", "all"])
-async def test_an_outsider_learns_and_changes_nothing(
+async def test_an_unauthorized_client_cannot_read_or_change_a_protected_subtree(
     scene, tmp_path, credential, login, options_max
 ):
-    """No reply, error, cursor, header or event contains a marker."""
+    """No reply, error, cursor, header or event contains a protected name, value, Stat or hash."""
     scene.revert_options_max = options_max
     before = subtree(scene.reader, "/")
     await call_http(scene, login)
@@ -591,10 +591,7 @@ def few_children(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("api", [REQUIRED | {"audit": Audit(Records(), reads=True)}], indirect=True)
 async def test_the_audit_log_names_every_value_that_a_reader_receives(few_children, scene):
-    """A listing with previews left the same record as a listing of names.
-
-    A new route that returns values fails here until it calls ``Call.discloses``.
-    """
+    """A new route that returns values fails here until it calls ``Call.discloses``."""
     admin = logged_in(scene.single, b"root:toor")
     change(admin, "add_role", role="reader", grants=[["/", "read"]])
     change(admin, "add_user", name="eve", password="reads", add_roles=["reader"])
@@ -621,8 +618,8 @@ async def test_the_audit_log_names_every_value_that_a_reader_receives(few_childr
         assert kind in showing
 
 
-async def test_the_owner_receives_every_marker(scene):
-    """The search recognizes each kind of marker in each protocol's encoding."""
+async def test_the_leak_check_finds_every_marker_in_the_replies_to_the_owner(scene):
+    """This is the positive control: the check recognizes each protocol's encoding."""
     reads = (rq.GET, rq.GET_ACL, rq.CHILDREN)
     for call in (call_native, call_zookeeper):
         call(scene, b"ann:secret", reads)
@@ -635,7 +632,7 @@ async def test_the_owner_receives_every_marker(scene):
 
 @pytest.mark.slow
 async def test_listings_do_not_enter_a_protected_directory(scene, tmp_path):
-    """The names of its children stay hidden even if these have the open ACL."""
+    """The names of the directory's children stay hidden even if the children have the open ACL."""
     base_path = f"/top/vault/{NAME}-open"
     scene.write(
         create(base_path, MARKS["lock"]), rq.Create(f"{base_path}/{HOLDER}", VALUE, OPEN, 1, 0)
@@ -649,7 +646,7 @@ async def test_listings_do_not_enter_a_protected_directory(scene, tmp_path):
 
 
 async def test_a_recursive_delete_names_no_protected_znode(scene):
-    """It starts at a readable znode and is refused further down."""
+    """The delete starts at a readable znode and is refused further down."""
     scene.write(private(f"/top/vault/z-{NAME}"), private(f"/top/vault/z-{NAME}/child"))
 
     assert await fetch(scene, "DELETE", "/v1/nodes/top", {}, {"recursive": "true"}) == 412

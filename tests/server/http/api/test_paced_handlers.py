@@ -1,4 +1,4 @@
-"""Joining a recipe and listing ended sessions do bounded work between two turns."""
+"""Joining a recipe and listing ended sessions yield to the event loop after bounded work."""
 
 from __future__ import annotations
 
@@ -41,8 +41,10 @@ def _steps(monkeypatch, pause, measured, size):
 @pytest.mark.parametrize(
     ("word", "kind"), [("locks", "lock"), ("elections", "election"), ("services", "group")]
 )
-async def test_a_join_checks_names_in_turns(api, monkeypatch, word, kind):
-    """A foreign name in the last step is still found."""
+async def test_joining_a_recipe_checks_the_existing_children_in_batches(
+    api, monkeypatch, word, kind
+):
+    """A Curator contender in the last batch is still detected."""
     monkeypatch.setattr(recipe_steps, "NAMES_PER_STEP", 10)
     client = api.single.client()
     contender = create("/r/c-")._replace(mode=CreateMode.EPHEMERAL_SEQUENTIAL)
@@ -60,8 +62,8 @@ async def test_a_join_checks_names_in_turns(api, monkeypatch, word, kind):
     assert "Curator" in str(refused.json)
 
 
-async def test_readers_and_writers_are_ordered_across_steps():
-    """A listing has all writers before all readers."""
+async def test_readers_and_writers_are_ordered_by_sequence_number_across_batches():
+    """The server sorts children by name, which puts all writers before all readers."""
     queue = [f"{'cr'[n % 2]}-{n:010}" for n in range(3 * recipe_steps.NAMES_PER_STEP)]
     channel = SimpleNamespace(children=AsyncMock(return_value=sorted(queue)))
     steps = recipe_steps.RecipeSteps(channel, "/r", "read-write lock")
@@ -69,8 +71,12 @@ async def test_readers_and_writers_are_ordered_across_steps():
     assert await steps.position(queue[-1]) == (queue[:-1], queue[-2])
 
 
-async def test_stored_results_count_when_ended_sessions_are_listed(api, monkeypatch):
-    """The record's checksum covers them, although the listing omits them."""
+async def test_stored_results_count_towards_the_batch_size_when_listing_ended_sessions(
+    api, monkeypatch
+):
+    """The listing omits stored write results, but the checksum of a session's record
+    covers them.
+    """
     monkeypatch.setattr(sessions, "STEP_BYTES", 1_000)
     ids = []
     for n in range(6):

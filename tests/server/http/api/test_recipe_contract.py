@@ -139,8 +139,8 @@ async def hand_over(root, path, holder, waiter):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("via", ["library", "http"])
-async def test_users_without_admin_exclude_each_other(root, user, via):
-    """Neither can read the other's password hash."""
+async def test_a_lock_is_exclusive_between_users_without_the_admin_permission(root, user, via):
+    """Without that permission, neither user can read the other's password hash to copy the ACL."""
     await root.create("/a", acl=users(ALL & ~ADMIN, "ann", "bob"))
     ann = await user("ann")
     await ann.acquire("/a")
@@ -148,7 +148,7 @@ async def test_users_without_admin_exclude_each_other(root, user, via):
 
 
 @pytest.mark.slow
-async def test_existing_recipes_under_a_read_only_parent(root, user):
+async def test_existing_recipes_work_under_a_read_only_parent(root, user):
     """Only creating a recipe needs a permission on the parent."""
     for path in ("/locks/a", "/locks/g"):
         await root.create(path, make_parents=True)
@@ -208,7 +208,7 @@ async def test_a_user_added_later_waits_for_a_holder_it_cannot_read(root, user):
 
 
 async def test_a_holder_whose_contender_was_deleted_keeps_the_lock(root, user):
-    """The holder znode alone decides."""
+    """Only the holder znode determines who has the lock."""
     first = await user()
     await first.acquire("/a")
     await root.delete("/a/c-0000000000")
@@ -217,8 +217,10 @@ async def test_a_holder_whose_contender_was_deleted_keeps_the_lock(root, user):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["enqueue", "position", "grant"])
-async def test_a_foreign_contender_is_refused_and_nothing_remains(root, user, monkeypatch, step):
-    """Also when it arrives between the last listing and the grant."""
+async def test_acquire_fails_and_cleans_up_if_a_kazoo_contender_appears(
+    root, user, monkeypatch, step
+):
+    """The contender may appear at any step, even between the last listing and the grant."""
     foreign, original = f"{'0' * 32}__lock__0000000000", getattr(RecipeSteps, step)
 
     async def after_kazoo(*arguments, **options):
@@ -245,7 +247,7 @@ async def test_an_acl_that_locks_the_caller_out_is_an_error(root, user):
 
 @pytest.mark.uncompiled
 async def test_a_server_without_inherit_gets_read_only_lock_znodes(root, client, monkeypatch):
-    """The lock works during a rolling upgrade."""
+    """During a rolling upgrade, locks must work on servers that lack the ``inherit`` ACL scheme."""
     monkeypatch.setattr(native_requests, "SCHEMES", native_requests.SCHEMES - {"inherit", "sasl"})
     await root.create("/a", acl=users(ALL & ~ADMIN, "ann", "bob"))
     ann = Library(await client("ann"))
@@ -254,8 +256,8 @@ async def test_a_server_without_inherit_gets_read_only_lock_znodes(root, client,
     await hand_over(root, "/a", ann, Library(await client("bob")))
 
 
-async def test_inherit_never_reveals_password_hashes(root, client):
-    """The creator cannot give itself ADMIN on the copy."""
+async def test_the_inherit_acl_scheme_never_reveals_password_hashes(root, client):
+    """The creator cannot give itself ADMIN on the copied ACL."""
     await root.create("/a", acl=users(ALL & ~ADMIN, "ann", "bob"))
     ann, copy = await client("ann"), (Acl(READ, "inherit", "caller"),)
     for acl in ((Acl(ADMIN, "inherit", "caller"),), copy + users(ADMIN, "ann")):
@@ -267,8 +269,7 @@ async def test_inherit_never_reveals_password_hashes(root, client):
     assert [entry.id for entry in (await ann.get_acl("/a/b"))[0]] == ["ann:x", "bob:x"]
 
 
-async def test_a_missing_chroot_inherits_too(root, client):
-    """The nearest existing ancestor may be above the chroot."""
+async def test_a_lock_that_creates_the_chroot_inherits_the_acl_from_above_it(root, client):
     await root.create("/app", acl=users(ALL, "ann"))
     async with Lock(await client("ann", "/app/x"), "/a") as hold:
         assert hold.path == "/a/holder"
@@ -299,7 +300,6 @@ async def test_default_acl_applies_to_every_way_of_creating(root, hosts):
 
 
 @pytest.mark.parametrize("acl", [(), "world:anyone:r", OPEN[0], [("r", "world", "anyone")]])
-def test_a_malformed_default_acl_is_refused(acl):
-    """At once, not at the first create."""
+def test_a_malformed_default_acl_is_refused_by_connect(acl):
     with pytest.raises(BadArgumentsError, match="non-empty list"):
         connect("127.0.0.1:1", default_acl=acl)

@@ -1,4 +1,4 @@
-"""Locks, elections and services over HTTP: in the layout of the client's recipes."""
+"""Locks, elections and services over HTTP, with the same znodes as the client's recipes."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from tests.support.polling import until
 LOCK = "/v1/locks/locks/report"
 
 
-async def test_a_lock_is_granted_in_the_order_of_asking(api: Api) -> None:
-    """One after the other; asking again keeps the position."""
+async def test_a_lock_is_granted_in_request_order_and_a_retry_keeps_its_position(api: Api) -> None:
     first, second = await api.lease(), await api.lease()
     held = await api.post(LOCK, {"value": "one"}, headers=first)
     assert (held["granted"], held["guard"]) == (True, "/locks/report/holder")
@@ -40,8 +39,7 @@ async def test_a_lock_is_granted_in_the_order_of_asking(api: Api) -> None:
     assert (await api.ask("DELETE", LOCK, headers=first)).json["released"] is False
 
 
-async def test_a_waiting_request_is_answered_when_its_turn_comes(api: Api) -> None:
-    """The holder's session ends: what it held goes to the next."""
+async def test_a_waiting_request_gets_the_lock_when_the_holders_session_ends(api: Api) -> None:
     first, second = await api.lease(), await api.lease()
     await api.post(LOCK, {}, headers=first)
     waiting = asyncio.create_task(api.post(LOCK, {"wait_ms": 60_000}, headers=second))
@@ -53,10 +51,9 @@ async def test_a_waiting_request_is_answered_when_its_turn_comes(api: Api) -> No
 
 
 @pytest.mark.slow
-async def test_waiting_keeps_the_session_alive_and_nothing_longer(
+async def test_a_waiting_lock_request_keeps_its_session_alive_until_it_disconnects(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who hangs up while it waits is gone when its session is."""
     monkeypatch.setattr(lock_queue, "LOOK_AGAIN_S", 0.02)
     first, second = await api.lease(60_000), await api.lease(1_000)
     session = second["Coord-Session"].partition(".")[0]
@@ -72,8 +69,7 @@ async def test_waiting_keeps_the_session_alive_and_nothing_longer(
     assert (await api.get(LOCK))["waiting"] == 0
 
 
-async def test_writes_are_fenced_by_the_token(api: Api) -> None:
-    """What was written under an older grant is refused, in every form."""
+async def test_writes_with_the_fencing_token_of_a_released_lock_are_refused(api: Api) -> None:
     await api.post("/v1/nodes/report", {"value": "0"})
     own = await api.lease()
     held = await api.post(LOCK, {}, headers=own)
@@ -99,7 +95,6 @@ async def test_writes_are_fenced_by_the_token(api: Api) -> None:
 
 
 async def test_a_contender_that_was_deleted_is_created_again(api: Api) -> None:
-    """At the end of the queue; nobody is granted twice."""
     first, second = await api.lease(), await api.lease()
     await api.post(LOCK, {}, headers=first)
     waiting = await api.post(LOCK, {}, headers=second)
@@ -109,8 +104,8 @@ async def test_a_contender_that_was_deleted_is_created_again(api: Api) -> None:
     assert again["place"] != waiting["place"]
 
 
-async def test_a_path_that_holds_something_else_is_refused(api: Api) -> None:
-    """Other libraries' contenders and ours would both be granted."""
+async def test_a_lock_is_refused_on_a_path_with_other_data_or_kazoo_contenders(api: Api) -> None:
+    """Otherwise another library's contender and ours could both hold the lock."""
     own = await api.lease()
     await api.post("/v1/nodes/other", {"value": "data"})
     refused = await api.refused("POST", "/v1/locks/other", {}, headers=own)
@@ -123,8 +118,7 @@ async def test_a_path_that_holds_something_else_is_refused(api: Api) -> None:
     assert (await api.refused("POST", LOCK, {})).status == 400
 
 
-async def test_elections_are_locks_with_names(api: Api) -> None:
-    """The leader's name is what it gave."""
+async def test_an_election_reports_its_leader_and_is_not_listed_as_a_lock(api: Api) -> None:
     own = await api.lease()
     won = await api.post("/v1/elections/app/leader", {"value": "node-1"}, headers=own)
     assert won["granted"] is True
@@ -136,8 +130,9 @@ async def test_elections_are_locks_with_names(api: Api) -> None:
     assert (await api.get("/v1/locks"))["locks"] == []
 
 
-async def test_members_come_and_go(api: Api) -> None:
-    """With their sessions, or by leaving."""
+async def test_service_members_join_under_unique_names_and_only_the_owner_can_leave(
+    api: Api,
+) -> None:
     one, two = await api.lease(), await api.lease()
     for name, who in (("w1", one), ("w2", two)):
         await api.post(
@@ -178,10 +173,10 @@ async def test_service_members_include_their_instance(api: Api) -> None:
     assert invalid is None
 
 
-async def test_an_unanswered_read_ends_the_wait_for_a_lock(
+async def test_a_read_timeout_while_waiting_for_a_lock_is_returned_as_an_error(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The timeout of a request is not mistaken for the end of a pause."""
+    """It must not be mistaken for the normal timeout between two checks of the lock."""
     first, second = await api.lease(), await api.lease()
     await api.post(LOCK, {}, headers=first)
     ask = local_client.Caller.ask

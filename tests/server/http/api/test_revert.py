@@ -37,7 +37,7 @@ def write(api, *requests, credential=b"ann:secret"):
 
 
 def made(api, **more):
-    """Each value is its path."""
+    """Create PATHS, each with its path as its value."""
     return write(api, *(create(it, it.encode()) for it in PATHS), **more)
 
 
@@ -47,7 +47,7 @@ def deletes(*paths):
 
 
 def values(api):
-    """Of /app and its descendants, by path."""
+    """The values of /app and its descendants, by path."""
     reader = api.single.node.reader
     return {path: reader.get(path)[0] for path, _ in reader.look("/app", "", 1_000)[0]}
 
@@ -95,8 +95,8 @@ async def test_a_revert_is_previewed_applied_and_undone(api):
         [*deletes("/app/a"), create("/app/a", b"bad")],
     ],
 )
-async def test_a_change_after_the_preview_is_refused(api, meanwhile):
-    """Also a change to a znode that the preview did not list."""
+async def test_a_revert_is_refused_if_the_subtree_changed_after_the_preview(api, meanwhile):
+    """This includes changes to znodes that the preview did not list."""
     good = made(api)
     write(api, put("/app/a", b"bad"))
     _, body = await previewed(api, good)
@@ -146,7 +146,7 @@ async def test_a_revert_that_stops_halfway_reports_what_it_did(api, monkeypatch,
 
 @pytest.mark.parametrize("api", [{"audit": Audit(Records(), reads=False)}], indirect=True)
 async def test_a_revert_is_finished_and_audited_after_its_client_has_gone(api, monkeypatch):
-    """The request's record still says where it came from."""
+    """The audit record still has the client's address."""
     good, original = made(api), values(api)
     write(api, *deletes(*reversed(PATHS)))
     _, body = await previewed(api, good)
@@ -184,8 +184,12 @@ async def test_containers_that_the_server_deletes_do_not_end_a_series_of_deletes
 
 @pytest.mark.slow
 @pytest.mark.parametrize("interruption", ["write", "consumer", "pause", "new session"])
-async def test_an_interrupted_recursive_delete_is_reported(api, interruption):
-    """One step back includes all of it, and not what a queue's consumer deleted before."""
+async def test_a_preview_reports_the_earlier_deletes_of_an_interrupted_recursive_delete(
+    api, interruption
+):
+    """``earlier_deletes`` covers the whole recursive delete, but not the jobs that a queue's
+    consumer deleted before it.
+    """
     made(api)
     deleter, other = api.single.client(), api.single.client()
 
@@ -292,8 +296,8 @@ async def test_undoing_a_delete_ignores_later_deletes_and_surviving_children(api
         assert (await api.refused("GET", url)).status == 400
 
 
-async def test_earlier_deletes_are_only_those_that_the_revert_leaves_out(api):
-    """Not a former /app, a recreated or ephemeral znode, or a path with the same prefix."""
+async def test_earlier_deletes_ignores_recreated_ephemeral_and_unrelated_znodes(api):
+    """The unrelated znodes are the child of a former /app and a path with the same prefix."""
     write(api, create("/app"), create("/app/former"), *deletes("/app/former", "/app"))
     made(api)
     write(api, create("/app/e")._replace(mode=CreateMode.EPHEMERAL), *deletes("/app/e"))
@@ -305,7 +309,7 @@ async def test_earlier_deletes_are_only_those_that_the_revert_leaves_out(api):
 
 
 async def test_a_znode_that_changed_often_counts_once_toward_the_limit(api, monkeypatch):
-    """It is on every page of the history."""
+    """The znode appears on every page of the history."""
     monkeypatch.setattr(subtree_history, "LISTED_MAX", 1)
     monkeypatch.setattr(revert, "BYTES_MAX", 2_000)
     good = made(api)
@@ -314,8 +318,8 @@ async def test_a_znode_that_changed_often_counts_once_toward_the_limit(api, monk
     assert (await previewed(api, good))[0]["counts"] == {"change": 1}
 
 
-async def test_a_revert_counts_as_long_work_while_it_writes(api, monkeypatch):
-    """That limits how many plans are in memory."""
+async def test_a_revert_holds_the_long_work_semaphore_while_it_writes(api, monkeypatch):
+    """The semaphore limits how many revert plans are in memory."""
     good = made(api)
     write(api, put("/app/a", b"bad"))
     _, body = await previewed(api, good)
@@ -332,8 +336,8 @@ async def test_a_revert_counts_as_long_work_while_it_writes(api, monkeypatch):
     assert held == [True]
 
 
-async def test_limits_and_bad_arguments(api, monkeypatch):
-    """The counts stay complete when the list is cut short."""
+async def test_a_revert_enforces_its_size_limits_and_refuses_bad_arguments(api, monkeypatch):
+    """The counts stay complete when the list of changes is truncated."""
     good = made(api)
     write(api, *deletes(*reversed(PATHS)))
     monkeypatch.setattr(revert, "SHOWN_BYTES_MAX", 5)
@@ -357,8 +361,8 @@ async def test_limits_and_bad_arguments(api, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("api", [REQUIRED], indirect=True)
 @pytest.mark.parametrize("access", ["read", "admin"])
-async def test_a_confined_user_acts_with_its_own_rights(api, access):
-    """It finds the root of its grant, although it cannot read the parent."""
+async def test_a_revert_and_the_deleted_list_are_limited_to_the_users_grants(api, access):
+    """The deleted root of the grant is listed, although the user cannot read its parent."""
     root = {"credential": b"root:toor"}
     admin = logged_in(api.single, b"root:toor")
     change(admin, "add_role", role="app", grants=[["/app", access]])
@@ -375,7 +379,9 @@ async def test_a_confined_user_acts_with_its_own_rights(api, access):
 
 
 async def test_deleted_children_are_listed_once_and_newest_first(api):
-    """Across large transactions and journal blocks, without ephemerals or other paths."""
+    """The deletes span large transactions and journal blocks. Ephemerals and other paths are
+    omitted.
+    """
     made(api)
     many = [f"/app/n{it}" for it in range(20)]
     write(api, rq.Multi(tuple(map(create, many))), rq.Multi(tuple(deletes(*many))))
@@ -394,8 +400,8 @@ async def test_deleted_children_are_listed_once_and_newest_first(api):
     assert (page["deleted"][0]["revision"], page["deleted"][0]["who"]) == (last, ["digest:ann"])
 
 
-async def test_a_deleted_child_is_hidden_by_any_acl_then_or_now(api):
-    """Its own ACL and its parent's both count."""
+async def test_a_deleted_child_is_hidden_if_a_past_or_current_acl_denies_reading(api):
+    """Both the child's ACL and its parent's ACL are checked."""
 
     def private(path):
         return create(path)._replace(acl=PRIVATE)
@@ -420,7 +426,7 @@ async def carried_out(api, path, **wanted):
 
 
 async def test_only_missing_and_its_undo_keep_what_others_wrote(api):
-    """Restoring a deleted /app used to delete a job that was queued afterwards."""
+    """Restoring a deleted /app must not delete a job that was queued afterwards."""
     good, original = made(api), values(api)
     write(api, *deletes(*reversed(PATHS)), create("/app", b"new"), create("/app/job", b"j"))
     others = values(api)
@@ -459,8 +465,7 @@ async def test_a_subtree_is_copied_with_its_acls_but_without_ephemeral_znodes(ap
         [create("/copy/b")],
     ],
 )
-async def test_a_copy_writes_only_what_was_previewed(api, meanwhile):
-    """Both the source and the destination can change."""
+async def test_a_copy_is_refused_if_source_or_destination_changed_after_the_preview(api, meanwhile):
     made(api)
     write(api, create("/copy"), create("/copy/a"))
     plan = await api.get("/v1/revert/copy?source=/app&recursive")
@@ -470,8 +475,7 @@ async def test_a_copy_writes_only_what_was_previewed(api, meanwhile):
     assert (await api.refused("POST", "/v1/revert/copy", body)).status == 412
 
 
-async def test_a_copy_is_refused_rather_than_partial_or_harmful_to_its_source(api, monkeypatch):
-    """It reads with the caller's rights, within the limits of a revert."""
+async def test_a_copy_is_refused_for_an_unreadable_invalid_or_oversized_source(api, monkeypatch):
     made(api)
     write(api, rq.SetAcl("/app/b/c", PRIVATE, -1))
     for url, status in (
@@ -489,7 +493,7 @@ async def test_a_copy_is_refused_rather_than_partial_or_harmful_to_its_source(ap
 
 @pytest.mark.parametrize("kind", ["exists again", "lock", "counter", "one transaction"])
 async def test_earlier_deletes_are_not_reported_if_nothing_is_missing(api, kind):
-    """Going further back would recreate nothing more."""
+    """Reverting to an earlier revision would recreate nothing more."""
     made(api)
     path = f"/app/{writes.SCRATCH}" if kind == "counter" else "/app/x"
     requests = create(path, MARKS["election"] if kind == "lock" else b""), *deletes(path)
@@ -500,8 +504,8 @@ async def test_earlier_deletes_are_not_reported_if_nothing_is_missing(api, kind)
 
 
 @pytest.mark.parametrize("api", [{"feature_level": 3}], indirect=True)
-async def test_a_history_that_is_too_short_points_to_backups(api):
-    """The reported start works on every route that takes a revision, and the one before fails."""
+async def test_a_compacted_revision_gets_410_with_advice_to_use_a_backup(api):
+    """The oldest revision that /v1/cluster reports still works on each route."""
     made(api)
     write(api, *(put("/app", b"") for _ in range(70)))
     logged_in(api.single, b"root:toor").send(rq.Admin(rq.DROP_HISTORY, {"through": 10}))

@@ -1,4 +1,4 @@
-"""Sessions by lease, and what is told of sessions."""
+"""HTTP sessions (leases), and the routes that list and describe sessions."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from tests.support.node.single import create
 from tests.support.polling import until
 
 
-async def test_a_lease_owns_what_it_makes_until_it_ends(api: Api) -> None:
-    """Ephemerals need one, and go with it."""
+async def test_an_ephemeral_needs_a_session_and_is_deleted_when_the_session_closes(
+    api: Api,
+) -> None:
     assert (await api.refused("POST", "/v1/nodes/e", {"mode": "ephemeral"})).status == 403
     own = await api.lease()
     made = await api.post("/v1/nodes/e", {"mode": "ephemeral"}, headers=own)
@@ -43,8 +44,7 @@ async def test_a_lease_owns_what_it_makes_until_it_ends(api: Api) -> None:
 
 
 @pytest.mark.slow
-async def test_a_lease_that_nobody_keeps_expires(api: Api) -> None:
-    """The leader decides, by the same rules as for any session."""
+async def test_a_session_without_keep_alives_expires(api: Api) -> None:
     own = await api.lease(1_000)
     await api.post("/v1/nodes/e", {"mode": "ephemeral"}, headers=own)
     while (await api.ask("GET", "/v1/nodes/e?level=stale")).status == 200:
@@ -56,8 +56,8 @@ async def test_a_lease_that_nobody_keeps_expires(api: Api) -> None:
     assert told["reason"]["leader"] == 1
 
 
-async def test_a_session_is_found_by_either_form_of_its_id(api: Api) -> None:
-    """The number of the answers, or what the command line and the page write."""
+async def test_a_session_id_may_be_decimal_or_hexadecimal(api: Api) -> None:
+    """JSON replies use decimal ids, and the CLI and the web UI use hexadecimal."""
     own = await api.lease()
     number = int(own["Coord-Session"].partition(".")[0])
     told = await api.get(f"/v1/sessions/{number}")
@@ -72,8 +72,8 @@ async def test_a_session_is_found_by_either_form_of_its_id(api: Api) -> None:
     assert gone.json["state"] == "ended"
 
 
-async def test_changes_of_the_leader_are_part_of_a_session_s_story(api: Api) -> None:
-    """Those of its life: each began its timeout anew."""
+async def test_session_details_list_the_leader_changes_during_the_session(api: Api) -> None:
+    """Each leader change restarts the session's timeout."""
     own = await api.lease()
     session = own["Coord-Session"].partition(".")[0]
     opened = await api.get(f"/v1/sessions/{session}")
@@ -90,8 +90,7 @@ async def test_changes_of_the_leader_are_part_of_a_session_s_story(api: Api) -> 
     assert (await api.get(f"/v1/sessions/{session}"))["leaders"] == [later]
 
 
-async def test_a_lease_is_its_owner_s(api: Api) -> None:
-    """Secret and user must both be right."""
+async def test_using_a_session_requires_its_secret_and_the_user_who_opened_it(api: Api) -> None:
     own = await api.lease(headers=ANN)
     session, _, secret = own["Coord-Session"].partition(".")
     wrong = {"Coord-Session": f"{session}.{'0' * len(secret)}"}
@@ -110,8 +109,7 @@ async def test_a_lease_is_its_owner_s(api: Api) -> None:
     assert bare.status == 400
 
 
-async def test_a_lease_goes_on_where_it_is_attached_again(api: Api) -> None:
-    """As after the loss of a node; its timeout stays."""
+async def test_a_session_reattaches_after_a_lost_connection_and_keeps_its_timeout(api: Api) -> None:
     own = await api.lease(4_000)
     await api.post("/v1/nodes/e", {"mode": "ephemeral"}, headers=own)
     api.single.node.gateway.end_all("draining", "for the test")
@@ -122,8 +120,9 @@ async def test_a_lease_goes_on_where_it_is_attached_again(api: Api) -> None:
     assert len((await api.get(f"/v1/sessions/{session}"))["attaches"]) == 2
 
 
-async def test_numbered_writes_happen_once(api: Api) -> None:
-    """The same number again is answered with the first result, also after a lost connection."""
+async def test_a_write_repeated_with_the_same_sequence_number_returns_the_first_result(
+    api: Api,
+) -> None:
     own = await api.lease()
     first = {**own, "Coord-Sequence": "1"}
     body = {"mode": "persistent-sequential"}
@@ -143,7 +142,6 @@ async def test_numbered_writes_happen_once(api: Api) -> None:
 
 
 async def test_sessions_are_listed_in_pages(api: Api) -> None:
-    """By id; unknown ones are not there."""
     leases = [await api.lease() for _ in range(3)]
     first = await api.get("/v1/sessions?limit=2")
     rest = await api.get(f"/v1/sessions?after={first['next']}")
@@ -155,8 +153,7 @@ async def test_sessions_are_listed_in_pages(api: Api) -> None:
     assert (await api.refused("GET", "/v1/sessions/123456")).status == 404
 
 
-async def test_an_idle_address_gives_its_session_back(api: Api) -> None:
-    """Reading leaves no session behind for long."""
+async def test_the_implicit_session_of_an_idle_client_is_closed(api: Api) -> None:
     await api.get("/v1/nodes/")
     assert (await api.get("/v1/sessions"))["total"] == 1
     callers = api.server.services.callers
@@ -167,19 +164,19 @@ async def test_an_idle_address_gives_its_session_back(api: Api) -> None:
         await asyncio.sleep(0.01)
 
 
-async def test_a_node_that_has_missed_writes_learns_of_them(api: Api) -> None:
-    """The session was attached elsewhere meanwhile: a number that looks too great is not."""
+async def test_a_server_with_a_stale_sequence_number_accepts_the_next_write(api: Api) -> None:
+    """The session may have written through another server, so the apparent gap is not an error."""
     own = await api.lease()
     body = {"mode": "persistent-sequential"}
     await api.post("/v1/nodes/n-", body, headers={**own, "Coord-Sequence": "1"})
     session = int(own["Coord-Session"].partition(".")[0])
-    api.single.node.gateway.attached[session].next_seq = 1  # What it would believe.
+    api.single.node.gateway.attached[session].next_seq = 1  # Simulate stale state.
     second = await api.post("/v1/nodes/n-", body, headers={**own, "Coord-Sequence": "2"})
     assert second["path"] == "/n-0000000001"
 
 
 async def test_ended_sessions_are_listed_in_pages(api: Api) -> None:
-    """Newest first, and a session that ends meanwhile does not shift the later pages."""
+    """The order is newest first, and a session that ends meanwhile does not shift later pages."""
 
     async def end_one():
         own = await api.lease()
@@ -196,7 +193,7 @@ async def test_ended_sessions_are_listed_in_pages(api: Api) -> None:
 
 
 async def test_a_request_succeeds_after_a_handshake_has_timed_out(api, monkeypatch):
-    """The next one sent a second handshake on the same connection, and was refused with 400."""
+    """A second handshake on the same connection would be refused with 400."""
     monkeypatch.setattr(local_client, "ANSWER_S", 0.01)
     api.single.hands.disk_works = False
     for _ in range(2):
@@ -211,7 +208,7 @@ async def test_a_request_succeeds_after_a_handshake_has_timed_out(api, monkeypat
 @pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_many_ephemeral_znodes_are_counted_but_not_all_listed(api):
-    """A page of sessions used to read them all in one iteration of the event loop."""
+    """Reading them all for a page of sessions would block the event loop."""
     large, small = api.single.client(), api.single.client()
     total, session = EPHEMERALS_LISTED_MAX + 500, large.conn.session
     for at in range(0, total, 500):

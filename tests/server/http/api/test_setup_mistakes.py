@@ -65,7 +65,7 @@ MISTAKES = {
 
 
 class Scene:
-    """A cluster that has lived with a mistake for ten seconds."""
+    """A cluster that has run with a mistake for ten seconds."""
 
     def __init__(self, mistake, caplog, monkeypatch):
         trio, self.mistake = Trio(), mistake
@@ -123,8 +123,8 @@ def scene(request, caplog, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_commands_and_the_log_agree(scene):
-    """A cut-off server was "catching up" for ever, and counted towards the fault tolerance."""
+def test_status_member_list_doctor_and_the_log_report_the_same_cause(scene):
+    """A cut-off server must not be shown as "catching up" or count towards the fault tolerance."""
     shown = CliRunner().invoke(status.status_command, catch_exceptions=False)
     assert shown.exit_code == 0
     scene.check(shown.output)
@@ -144,8 +144,10 @@ def test_the_commands_and_the_log_agree(scene):
 
 
 @pytest.mark.parametrize(("full", "is_over_quota"), [(1, False), (2, False), (1, True)])
-def test_writes_are_called_refused_only_if_they_are(monkeypatch, full, is_over_quota):
-    """One nearly full disk refuses nothing, and two stop the third server's clients too."""
+def test_alarms_and_readiness_report_refused_writes_only_if_writes_are_refused(
+    monkeypatch, full, is_over_quota
+):
+    """With one nearly full disk, writes succeed. With two, they fail on the third server too."""
     trio = Trio()
     clients = {it: it.client() for it in trio.servers}
     short = [it for it in trio.servers if it is not trio.leader][:full]
@@ -167,7 +169,7 @@ def test_writes_are_called_refused_only_if_they_are(monkeypatch, full, is_over_q
 
 
 def test_the_readiness_probe_reveals_no_peer_address():
-    """It needs no login."""
+    """The probe needs no login."""
     trio = Trio()
     node, other = trio.follower.node, trio.leader.id
     network = {"link_faults": [LinkFault(node.id, other, "private:2281", "No route to host")]}
@@ -182,8 +184,10 @@ def test_the_readiness_probe_reveals_no_peer_address():
 
 
 @pytest.mark.slow
-async def test_the_web_ui_agrees(scene, api, monkeypatch):
-    """Its cluster page shows these texts as they are."""
+async def test_the_cluster_route_reports_the_cause_and_remedy_of_each_mistake(
+    scene, api, monkeypatch
+):
+    """The web UI's cluster page shows these texts unchanged."""
 
     async def statuses(_caller):
         return scene.statuses
@@ -196,8 +200,10 @@ async def test_the_web_ui_agrees(scene, api, monkeypatch):
 
 
 @pytest.mark.parametrize(("linked", "says"), [((), "2 down: no majority"), ((2,), "1 down")])
-async def test_the_faulty_server_counts_one_end_of_each_link(api, monkeypatch, linked, says):
-    """With a wrong CA, it said both "1 of 3 voters reachable" and "3 down"."""
+async def test_a_server_with_broken_links_counts_only_the_unreachable_peers_as_down(
+    api, monkeypatch, linked, says
+):
+    """Counting itself too would give both "1 of 3 voters reachable" and "3 down"."""
     members = [Member(n, n, MemberRole.VOTER, f"h{n}:2281") for n in (1, 2, 3)]
     own = (await api.get("/v1/status")) | {"role": "follower", "leader": 0}
 

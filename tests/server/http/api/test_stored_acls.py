@@ -1,4 +1,7 @@
-"""HTTP requests on znodes with more long ACLs than the server caches load them in steps."""
+"""HTTP requests load long ACLs in steps, even if there are more than the server caches.
+
+The ``measure`` fixture asserts that no iteration of the event loop indexes a whole ACL.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ NAMES = [str(n) for n in range(10)]
 
 
 def long_acl(name):
-    """One that admits nobody."""
+    """A long ACL that grants access to no client."""
     return tuple(Acl(ALL, "digest", f"{name}-{n}:x") for n in range(ENTRIES))
 
 
@@ -59,8 +62,8 @@ def measure(api, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_past", [False, True])
-async def test_children(api, peer, measure, is_past):
-    """A past Stat needs the former ACL too."""
+async def test_a_child_listing_loads_long_acls_in_steps(api, peer, measure, is_past):
+    """A Stat at a past revision needs the former ACL too."""
     query = f"?revision={api.single.node.reader.revision}" if is_past else ""
     peer.call(rq.SetAcl("/d/0", long_acl("new") + OPEN, -1))
     measure()
@@ -69,8 +72,10 @@ async def test_children(api, peer, measure, is_past):
 
 
 @pytest.mark.slow
-async def test_search(api, peer, measure):
-    """Each page checks all ancestors of its cursor, which here do not fit in the cache."""
+async def test_a_search_loads_long_acls_in_steps(api, peer, measure):
+    """Each page checks the ACLs of all ancestors of its cursor, which here do not fit in
+    the cache.
+    """
     path = "/d/9"
     for name in NAMES:
         path += "/deep"
@@ -82,8 +87,7 @@ async def test_search(api, peer, measure):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("peer")
-async def test_services(api, measure):
-    """The denied member is left out."""
+async def test_a_service_listing_loads_long_acls_in_steps_and_omits_a_denied_member(api, measure):
     measure()
     (listed,) = (await api.get("/v1/services"))["services"]
     for service in (listed, await api.get("/v1/services/d")):
@@ -91,16 +95,14 @@ async def test_services(api, measure):
 
 
 @pytest.mark.usefixtures("peer")
-async def test_recursive_delete(api, measure):
-    """It is refused before anything is deleted."""
+async def test_a_denied_recursive_delete_loads_long_acls_in_steps_and_deletes_nothing(api, measure):
     measure()
     await api.refused("DELETE", "/v1/nodes/d?recursive=true")
     assert api.single.node.reader.stat("/d/9/child")
 
 
 @pytest.mark.slow
-async def test_history(api, peer, measure):
-    """Every row has another ACL."""
+async def test_a_history_listing_loads_the_long_acl_of_each_change_in_steps(api, peer, measure):
     for name in NAMES:
         peer.call(rq.SetAcl("/d", long_acl(name) + OPEN, -1))
     measure()
@@ -109,8 +111,10 @@ async def test_history(api, peer, measure):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_joining", [False, True])
-async def test_the_feed_drops_a_decision_whose_acl_was_replaced(api, peer, measure, is_joining):
-    """/d/0 is protected after its check, while later ACLs are loading."""
+async def test_the_ui_feed_omits_the_stat_of_a_znode_whose_acl_changes_after_the_check(
+    api, peer, measure, is_joining
+):
+    """/d/0 becomes unreadable while the feed is loading the ACLs of its siblings."""
     feed = Feed(NodeAccess(api.single.node))
     page, since = Page(feed, "/d"), feed._now()
     peer.call(rq.Multi(tuple(put(f"/d/{name}", b"x") for name in NAMES)))

@@ -13,7 +13,7 @@ from tests.support.node.stepping import write
 
 
 async def test_values_are_searched_on_request(api):
-    """Without ``in``, only paths are."""
+    """Without the ``in`` parameter, only paths are searched."""
     await api.post("/v1/nodes/url", {"value": "host=DB1:5432"})
     assert (await api.get("/v1/search?q=db1"))["found"] == []
     (found,) = (await api.get("/v1/search?q=db1&in=values"))["found"]
@@ -23,8 +23,10 @@ async def test_values_are_searched_on_request(api):
 
 
 @pytest.mark.parametrize("limit", ["PAGE_WORK", "PAGE_BYTES"])
-async def test_the_pages_add_up_to_the_figures_of_du(api, monkeypatch, limit):
-    """The cursor leads through the znodes and the history, also within a transaction."""
+async def test_usage_pages_add_up_to_the_totals_of_the_native_usage_request(
+    api, monkeypatch, limit
+):
+    """The pages cover the znodes and then the history, and can end inside a transaction."""
     peer = api.single.client()
     write(peer, create("/a"), create("/a/b", b"1"), create("/a/b/c", b"22"), create("/a/d"))
     write(peer, rq.Delete("/a/d", -1))
@@ -47,6 +49,5 @@ async def test_the_pages_add_up_to_the_figures_of_du(api, monkeypatch, limit):
 
 
 @pytest.mark.parametrize("query", ["under=a", "after=1.2", "under=/a&after=/b"])
-async def test_bad_usage_queries(api, query):
-    """A cursor must be one of the subtree's."""
+async def test_usage_refuses_an_invalid_path_or_a_cursor_outside_the_subtree(api, query):
     assert (await api.refused("GET", f"/v1/usage?{query}")).status == 400

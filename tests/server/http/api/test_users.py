@@ -32,8 +32,8 @@ def bearer(token):
 
 
 @pytest.mark.slow
-async def test_a_past_listing_outside_the_grants_names_the_roles(api, root):
-    """The ACL is open, so it is not the reason."""
+async def test_a_past_listing_outside_the_grants_is_refused_with_a_role_error(api, root):
+    """The ACL is open, so the message must not blame the ACL."""
     revision = root.call(create("/later")).revision
     refused = await api.ask("GET", f"/v1/children/a?revision={revision}", headers=ANN)
 
@@ -49,7 +49,7 @@ async def test_previews_stay_within_the_grants(api, root):
 
 
 @pytest.mark.slow
-async def test_only_a_readable_value_is_called_large(api, root):
+async def test_a_preview_labels_a_value_as_large_only_if_the_user_can_read_it(api, root):
     writer = zk.roomy_client(api.single)
     writer.ok(zk.auth("digest", b"root:toor"))
     for path in ("/a", "/b"):
@@ -60,8 +60,7 @@ async def test_only_a_readable_value_is_called_large(api, root):
     assert past["children"][0]["value_preview"] == {"kind": "large"}
 
 
-async def test_listing_and_search_start_at_the_root(api, root):
-    """They lead to the granted subtrees, page by page."""
+async def test_listing_and_search_above_the_grants_return_only_the_granted_subtrees(api, root):
     listed = await api.get("/v1/children/a", headers=ANN)
     found, query = [], {"q": "x", "limit": 1}
     while True:
@@ -114,7 +113,6 @@ async def test_a_session_survives_token_rotation(api, root):
 
 
 async def test_a_password_change_signs_the_browser_out(api, root):
-    """The page learns from /v1/login that it must sign in."""
     async with aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as api.client:
         assert (await api.get("/v1/login"))["required"] is True
         login = await api.post("/v1/login", {"user": "ann", "password": "secret"})
@@ -126,7 +124,9 @@ async def test_a_password_change_signs_the_browser_out(api, root):
         assert (await api.get("/v1/login"))["required"] is True
 
 
-async def test_failures_are_charged_to_the_client_behind_a_proxy(api, root, monkeypatch):
+async def test_failed_logins_are_throttled_by_the_client_address_behind_a_proxy(
+    api, root, monkeypatch
+):
     """Only the last X-Forwarded-For entry counts: the client controls the others."""
     monkeypatch.setattr(
         throttle, "PER_USER", throttle.PER_USER._replace(burst=1, interval_ms=10**9)

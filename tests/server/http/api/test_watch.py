@@ -1,4 +1,4 @@
-"""Watches as server-sent events: order, values, resume, what is no longer kept, slow readers."""
+"""Watches as server-sent events: order, values, resuming, compaction and slow readers."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Stream:
         self.answer = answer
 
     async def next(self) -> Message:
-        """The next message that says something."""
+        """The next message that has data."""
         fields: dict[str, str] = {}
         while True:
             line = (await self.answer.content.readline()).decode()
@@ -71,8 +71,7 @@ async def watching(api: Api, path: str, **headers: str) -> AsyncIterator[Stream]
         yield Stream(answer)
 
 
-async def test_changes_come_in_order_with_their_revisions(api: Api) -> None:
-    """A node and its list of children."""
+async def test_data_and_children_changes_arrive_in_order_with_their_revisions(api: Api) -> None:
     await api.post("/v1/nodes/w", {})
     async with watching(api, "w?values=true") as stream:
         opened = await stream.next()
@@ -88,8 +87,9 @@ async def test_changes_come_in_order_with_their_revisions(api: Api) -> None:
     assert second.data["revision"] == made["revision"]
 
 
-async def test_a_stream_resumes_after_the_last_message(api: Api) -> None:
-    """Nothing is lost, nothing told twice, whichever way the id is sent back."""
+async def test_a_stream_resumes_after_the_id_in_last_event_id_or_the_resume_parameter(
+    api: Api,
+) -> None:
     await api.post("/v1/nodes/w", {})
     async with watching(api, "w?recursive=true") as stream:
         await stream.next()
@@ -109,8 +109,7 @@ async def test_a_stream_resumes_after_the_last_message(api: Api) -> None:
         assert paths == ["/w/b", "/w/c", "/w/d"]
 
 
-async def test_what_is_no_longer_kept_is_said(api: Api) -> None:
-    """And the stream goes on from now."""
+async def test_an_unresumable_id_gets_a_compacted_event_and_then_new_changes(api: Api) -> None:
     await api.post("/v1/nodes/w", {})
     async with watching(api, "w", **{"Last-Event-ID": "abc.1"}) as stream:
         first = await stream.next()
@@ -131,8 +130,8 @@ async def test_an_id_from_before_the_cluster_was_recreated_does_not_resume(api, 
         assert (await stream.next()).event == "compacted"
 
 
-async def test_an_id_of_the_first_release_resumes(api):
-    """It has the stored history id in place of the cluster's."""
+async def test_an_event_id_in_the_format_of_the_first_release_resumes(api):
+    """That format has the stored history id in place of the cluster's."""
     await api.post("/v1/nodes/w", {})
     revision = api.single.node.reader.revision
     await api.ask("PUT", "/v1/nodes/w", {"value": "x"})
@@ -142,13 +141,11 @@ async def test_an_id_of_the_first_release_resumes(api):
 
 
 @pytest.mark.parametrize("token", ["x", "1", "1.x", "-1.5", f"1.{2**60}", "1.1.1"])
-async def test_ids_of_nobody_are_refused(api: Api, token: str) -> None:
-    """Before a stream is opened."""
+async def test_a_malformed_resume_id_is_refused_with_400(api: Api, token: str) -> None:
     assert (await api.refused("GET", f"/v1/watch/w?resume={token}")).status == 400
 
 
-async def test_acls_decide_what_is_heard(api: Api) -> None:
-    """By the user who watches."""
+async def test_a_watch_omits_changes_that_its_user_cannot_read(api: Api) -> None:
     acl = [{"permissions": ["read", "write"], "scheme": "auth", "id": ""}]
     async with (
         watching(api, "?recursive=1") as anybody,
@@ -162,8 +159,8 @@ async def test_acls_decide_what_is_heard(api: Api) -> None:
         assert (await ann.change()).data["changes"][0]["path"] == "/private"
 
 
-async def test_the_end_is_told(api: Api) -> None:
-    """The client knows to resume elsewhere; the watch leaves nothing behind."""
+async def test_a_draining_server_sends_an_end_event_and_removes_the_watch(api: Api) -> None:
+    """The event lets the client resume on another server."""
     async with watching(api, "") as stream:
         await stream.next()
         assert (await api.get("/v1/watchers/"))["total"] == 1
@@ -183,8 +180,7 @@ async def test_a_stream_that_the_gateway_cancels_has_an_end_event(api):
     assert (ended.event, ended.data["detail"]) == ("end", "too many watches")
 
 
-async def test_a_client_that_goes_is_forgotten(api: Api) -> None:
-    """Its watch and its session too."""
+async def test_the_watch_of_a_disconnected_client_is_removed(api: Api) -> None:
     async with watching(api, "") as stream:
         await stream.next()
         stream.answer.close()
@@ -196,7 +192,6 @@ async def test_a_client_that_goes_is_forgotten(api: Api) -> None:
 async def test_a_client_that_reads_nothing_is_dropped(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With its session and its slot among the watches; until then it costs no more than that."""
     monkeypatch.setattr(waiting, "STALLED_S", 0.2)
     await api.post("/v1/nodes/large", {})
     _, writer = await asyncio.open_connection("127.0.0.1", api.port, limit=1_000)
@@ -216,8 +211,8 @@ def as_root(path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", ["/v1/backup", "/v1/watch/large?values=true"])
-async def test_a_reset_during_a_blocked_write_is_no_server_error(api, caplog, path):
-    """It raises a plain ConnectionError in aiohttp, which was logged with a traceback."""
+async def test_a_connection_reset_during_a_blocked_write_logs_no_traceback(api, caplog, path):
+    """In this case aiohttp raises a plain ConnectionError."""
     await api.post("/v1/nodes/large", {})
     for number in range(10):
         await api.post(f"/v1/nodes/{number}", {"value": os.urandom(450_000).hex()})
@@ -234,8 +229,7 @@ async def test_a_reset_during_a_blocked_write_is_no_server_error(api, caplog, pa
 
 
 @pytest.mark.parametrize("path", ["/v1/backup", "/v1/watch/"])
-async def test_a_client_that_leaves_before_the_headers_is_no_server_error(api, caplog, path):
-    """Sending the headers failed, which was logged with a traceback."""
+async def test_a_disconnect_before_the_response_headers_logs_no_traceback(api, caplog, path):
     _, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(as_root(path))
     writer.close()
@@ -246,16 +240,19 @@ async def test_a_client_that_leaves_before_the_headers_is_no_server_error(api, c
     assert not [record for record in caplog.records if record.exc_info]
 
 
-async def test_a_stream_ends_after_a_while(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And is resumed with the rights of that moment."""
+async def test_a_stream_ends_after_its_maximum_duration(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The client must then resume, which checks its permissions again."""
     monkeypatch.setattr(watch, "STREAM_S", 0.0)
     async with watching(api, "") as stream:
         assert (await stream.next()).event == "open"
         assert await stream.answer.content.read() == b""
 
 
-async def test_watches_are_bounded(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One too many is refused."""
+async def test_a_watch_above_the_limit_is_refused_with_429(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watch, "WATCHES_MAX", 1)
     async with watching(api, "") as stream:
         await stream.next()
@@ -263,8 +260,10 @@ async def test_watches_are_bounded(api: Api, monkeypatch: pytest.MonkeyPatch) ->
         assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
 
 
-async def test_a_watch_whose_client_has_gone_makes_room(api, monkeypatch):
-    """It counted until the server next wrote to it, up to ten seconds later."""
+async def test_the_watch_of_a_disconnected_client_does_not_count_towards_the_limit(
+    api, monkeypatch
+):
+    """Otherwise it would count until the server next wrote to it, up to ten seconds later."""
     monkeypatch.setattr(watch, "WATCHES_MAX", 1)
     await api.post("/v1/nodes/idle", {})
     async with watching(api, "idle") as stream:
@@ -294,7 +293,7 @@ async def test_an_ended_watch_is_freed_without_the_cycle_collector(api, is_ended
 
 @pytest.mark.uncompiled
 async def test_a_revision_larger_than_the_buffer_arrives_whole(api, monkeypatch):
-    """The stream used to end as too slow, and again each time that it was resumed."""
+    """Otherwise the stream would end as too slow each time that the client resumed it."""
     monkeypatch.setattr(watch_feed, "PENDING_BYTES_MAX", 20_000)
     monkeypatch.setattr(watch_feed, "CONGESTED_BYTES", 5_000)
     monkeypatch.setattr(notify, "PART_EVENTS_MAX", 10)
@@ -312,8 +311,7 @@ async def test_a_revision_larger_than_the_buffer_arrives_whole(api, monkeypatch)
     assert heard == paths
 
 
-async def test_streams_take_turns_to_render_their_pushes(api, monkeypatch):
-    """Otherwise all streams would render a long push in one iteration."""
+async def test_streams_encode_their_events_in_separate_event_loop_iterations(api, monkeypatch):
     rendered_in, message = [], watch._EventEncoder.message
 
     def counted(*arguments):
@@ -333,8 +331,9 @@ async def test_streams_take_turns_to_render_their_pushes(api, monkeypatch):
     assert len(set(rendered_in)) == len(rendered_in) >= 5
 
 
-async def test_a_feed_that_nobody_reads_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At its bound, and says so; what was pending is dropped."""
+async def test_an_unread_feed_raises_overloaded_when_its_buffer_limit_is_exceeded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(watch_feed, "PENDING_BYTES_MAX", 2_000)
     feed = Feed()
     push = StreamPush(1, 5, 0, True, ())

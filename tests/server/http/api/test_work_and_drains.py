@@ -40,12 +40,12 @@ async def with_letters(client, *values, **options):
 
 
 async def first_letter(api, **more):
-    """The body of a request that requeues it."""
+    """The body of a request that requeues the first dead letter."""
     return {"name": (await api.get("/v1/dead-letters/q", **more))["letters"][0]["name"]}
 
 
 async def test_a_queue_is_counted_as_the_library_counts_it(api, client):
-    """Neither a stray znode nor the record of an attempt is an item, a claim or a letter."""
+    """Stray znodes and attempt records do not count as items, claims or dead letters."""
     queue = await with_letters(client, b"bad")
     for _ in range(3):
         await queue.put(b"")
@@ -63,7 +63,7 @@ async def test_a_queue_is_counted_as_the_library_counts_it(api, client):
 
 
 async def test_a_long_queue_is_counted_without_listing_it(api, client, monkeypatch):
-    """The cost of a look does not grow with the backlog, nor does that of finding other recipes."""
+    """The cost of reading a queue, or of finding other recipes, does not grow with the backlog."""
     await WorkQueue(client, "/q").size()
     items = tuple(create(f"/q/items/100-now-{n:010}") for n in range(500))
     assert api.single.client().call(rq.Multi(items)).code == 0
@@ -98,8 +98,8 @@ async def test_dead_letters_come_in_pages(api, client, monkeypatch, limit, step_
     ] == [letter[:5] for letter in await queue.dead_letters()]
 
 
-async def test_a_requeued_letter_reaches_a_waiting_consumer(api, client):
-    """It keeps its value, priority and ACL, and starts again at its first attempt."""
+async def test_a_requeued_dead_letter_reaches_a_waiting_consumer(api, client):
+    """The job keeps its value, priority and ACL, and its attempt count restarts at 1."""
     queue = await with_letters(client, b"\xff", acl=ANNS)
     waiting = asyncio.create_task(queue.get())
 
@@ -111,8 +111,7 @@ async def test_a_requeued_letter_reaches_a_waiting_consumer(api, client):
     assert await queue.dead_letters() == []
 
 
-async def test_two_requests_for_one_letter_add_one_item(api, client, monkeypatch):
-    """Both have read the letter before either writes."""
+async def test_two_concurrent_requeues_of_one_dead_letter_add_one_item(api, client, monkeypatch):
     queue = await with_letters(client, b"once")
     body, write, both = await first_letter(api), CallerChannel.write, asyncio.Barrier(2)
 
@@ -129,7 +128,7 @@ async def test_two_requests_for_one_letter_add_one_item(api, client, monkeypatch
     assert await queue.size() == 1
 
 
-async def test_a_requeue_passes_the_numbers_of_restored_items(api, client):
+async def test_a_requeued_item_is_numbered_after_restored_items(api, client):
     """A revert puts old items into a new directory, whose counter starts again."""
     queue = await with_letters(client, b"late")
     for number in range(11, 21):
@@ -141,8 +140,8 @@ async def test_a_requeue_passes_the_numbers_of_restored_items(api, client):
     assert await queue.size() == 11
 
 
-async def test_a_large_letter_is_requeued_into_a_purged_queue(api, client):
-    """Somebody has deleted ``items``. A 404 would say that the letter is gone."""
+async def test_a_large_dead_letter_is_requeued_after_the_items_znode_was_deleted(api, client):
+    """A 404 would wrongly suggest that the dead letter no longer exists."""
     value = b"\xff" * (DATA_BYTES_MAX - 1_000)
     queue = await with_letters(client, value, acl=ANNS)
     await client.delete("/q/items")
@@ -154,7 +153,7 @@ async def test_a_large_letter_is_requeued_into_a_purged_queue(api, client):
     assert await queue.dead_letters() == []
 
 
-async def test_requeues_and_drains_cannot_be_numbered(api, client):
+async def test_requeues_and_drains_refuse_the_coord_sequence_header(api, client):
     """They can take several writes, so repeating a number could not return the first result."""
     queue = await with_letters(client, b"")
     numbered = {**await api.lease(60_000), "Coord-Sequence": "1"}
@@ -171,8 +170,7 @@ async def test_requeues_and_drains_cannot_be_numbered(api, client):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "../items", "100-now-0000000009.1.0000000000"])
-async def test_only_a_letter_can_be_requeued(api, client, name):
-    """The name cannot lead to another znode."""
+async def test_requeuing_a_name_that_is_not_a_dead_letter_returns_404(api, client, name):
     await with_letters(client, b"")
     refused = await api.refused("POST", "/v1/dead-letters/q", {"name": name})
 
@@ -183,7 +181,7 @@ async def test_only_a_letter_can_be_requeued(api, client, name):
 
 
 async def test_acls_protect_the_parts_of_a_queue(api, client):
-    """A reader cannot requeue, and learns nothing about a letter or directory it may not read."""
+    """A read-only user cannot requeue, and unreadable dead letters and directories are hidden."""
     queue = await with_letters(client, b"plain", b"secret", acl=READABLE)
     letters = await queue.dead_letters()
     assert (await api.refused("POST", "/v1/dead-letters/q", await first_letter(api))).status == 403
@@ -203,8 +201,10 @@ async def test_acls_protect_the_parts_of_a_queue(api, client):
 @pytest.mark.parametrize(
     ("sides", "holding"), [("rrwr", 2), ("wrr", 1), ("ww", 1), ("rr", 2), ("sss", 2), ("s", 1)]
 )
-async def test_the_holders_of_a_shared_lock_are_those_admitted(api, client, sides, holding):
-    """A stray znode at the head is passed over, and the listing of exclusive locks is unchanged."""
+async def test_a_shared_lock_lists_the_same_holders_and_waiters_as_the_library_has(
+    api, client, sides, holding
+):
+    """A stray znode at the head of the queue is ignored, and /v1/locks omits shared locks."""
 
     def lock(side, value):
         if side == "s":
@@ -235,7 +235,7 @@ async def test_the_holders_of_a_shared_lock_are_those_admitted(api, client, side
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_a_drained_instance_leaves_a_view(api, client):
+async def test_a_drained_instance_is_not_among_the_healthy_instances_of_a_service_view(api, client):
     """The library and the API undo each other's drains."""
     url = "/v1/drains/services/web"
 

@@ -40,7 +40,7 @@ async def serving(office, first=()):
         await server.stop()
 
 
-async def test_commands_report_the_same_values_as_the_words(tmp_path):
+async def test_commands_report_the_same_values_as_the_four_letter_words(tmp_path):
     """Short and long names are equivalent, whichever words are enabled."""
     office = Office(tmp_path, "mntr stat cons conf")
     office.single.client().call(create("/a"))
@@ -93,7 +93,7 @@ async def statuses(office, first=()):
 
 
 async def test_only_probes_are_open_if_a_login_is_required(tmp_path):
-    """The same commands as among the four-letter words."""
+    """The same probes are open among the four-letter words."""
     found = await statuses(Office(tmp_path, auth_required=True))
 
     assert found == {name: 200 if name in PROBES else 401 for name in found}

@@ -1,4 +1,4 @@
-"""Each reason why a node is not ready is named, and holds as long as its cause."""
+"""The readiness checks, and the reason that each reports when it fails."""
 
 from __future__ import annotations
 
@@ -18,14 +18,13 @@ from tests.support.node.single import Single, create
 
 
 def not_ok(single: Single) -> dict[str, str]:
-    """Failed checks and what they say."""
+    """The messages of the failed checks, by name."""
     return {
         check.name: check.says for check in readiness(NodeAccess(single.node)) if not check.is_ok
     }
 
 
 def test_a_leader_that_serves_is_ready() -> None:
-    """Five conditions, in the order in which to look at them."""
     single = Single()
 
     assert [check.name for check in readiness(NodeAccess(single.node))] == [
@@ -84,13 +83,12 @@ def _stuck(single: Single, patch: pytest.MonkeyPatch) -> None:
         pytest.param(_stuck, "disk", "writes are stalled", marks=pytest.mark.uncompiled),
     ],
 )
-def test_every_reason_is_named(
+def test_each_fault_fails_exactly_one_readiness_check_with_a_reason(
     cause: Callable[[Single, pytest.MonkeyPatch], None],
     name: str,
     says: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One cause, one failed check, and words that say what to do."""
     single = Single()
 
     cause(single, monkeypatch)
@@ -101,8 +99,12 @@ def test_every_reason_is_named(
 
 
 @pytest.mark.parametrize(("kind", "other"), [("disk", "quota"), ("quota", "disk")])
-def test_a_full_disk_is_a_remark(monkeypatch: pytest.MonkeyPatch, kind: str, other: str) -> None:
-    """With the quota used up no node would be ready, and nobody could delete anything."""
+def test_a_full_disk_or_quota_is_reported_but_the_server_stays_ready(
+    monkeypatch: pytest.MonkeyPatch, kind: str, other: str
+) -> None:
+    """Otherwise an exhausted quota would make all servers unready, and no client could
+    delete data.
+    """
     single = Single()
 
     monkeypatch.setattr(type(single.store), "writes_allowed", lambda _: False)
@@ -116,7 +118,7 @@ def test_a_full_disk_is_a_remark(monkeypatch: pytest.MonkeyPatch, kind: str, oth
 
 
 def test_a_plain_learner_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is not meant to vote."""
+    """Unlike a joining server, a permanent learner is not waiting to become a voter."""
     single = Single()
 
     _listed(single, monkeypatch, role=MemberRole.LEARNER)
@@ -128,7 +130,6 @@ def test_a_plain_learner_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_node_is_not_ready_while_its_tree_cannot_be_written(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It sends its clients away until what waits is applied."""
     single = Single()
     client = single.client()
     with monkeypatch.context() as patch:

@@ -1,4 +1,4 @@
-"""What Prometheus reads: well formed, documented, and true."""
+"""The Prometheus metrics are well formed, documented and correct."""
 
 from __future__ import annotations
 
@@ -35,8 +35,7 @@ def samples(single: Single) -> dict[tuple[str, ...], float]:
     }
 
 
-def test_every_metric_is_told_and_documented() -> None:
-    """The list, the exposition and the page name the same metrics."""
+def test_every_metric_is_exported_and_documented() -> None:
     told = {name for name, *_ in samples(Single())}
     page = DOCS.read_text(encoding="utf-8")
 
@@ -45,8 +44,10 @@ def test_every_metric_is_told_and_documented() -> None:
         assert f"`{name}`" in page, name
 
 
-def test_what_is_documented_is_told(tmp_path: Path) -> None:
-    """Also those that have no sample yet; writes of the log are timed where a thread does them."""
+def test_every_documented_metric_is_exported(tmp_path: Path) -> None:
+    """Metrics without samples count too. ``coord_log_write_seconds`` needs a ``MeasuredLogWriter``,
+    which this server lacks.
+    """
     rows = re.findall(r"(?m)^\| (`coord_(?!agent_).*?) \|", DOCS.read_text(encoding="utf-8"))
     documented = {
         re.sub(r"_(bucket|count|sum)$", "", name)
@@ -92,8 +93,8 @@ def test_the_use_of_limits_and_of_the_disk_is_reported(monkeypatch):
     assert (told["coord_disk_size_bytes",], told["coord_disk_headroom_bytes",]) == (4_000, 300)
 
 
-def test_alerts_ask_for_metrics_that_exist() -> None:
-    """A rule about a metric that nobody tells never fires."""
+def test_alert_rules_use_only_documented_metrics() -> None:
+    """A rule about a metric that does not exist never fires."""
     page = DOCS.read_text(encoding="utf-8")
     asked = set(re.findall(r"coord_[a-z_]+", ALERTS.read_text(encoding="utf-8")))
 
@@ -101,8 +102,7 @@ def test_alerts_ask_for_metrics_that_exist() -> None:
     assert not {name for name in asked if f"`{name}`" not in page}
 
 
-def test_counters_grow_with_what_they_count() -> None:
-    """Requests that clients send, entries that are applied."""
+def test_request_entry_and_session_metrics_increase_when_a_new_client_writes() -> None:
     single = Single()
     before = samples(single)
     client = single.client()
@@ -115,7 +115,7 @@ def test_counters_grow_with_what_they_count() -> None:
 
 
 def test_operations_are_counted_by_kind_and_timed() -> None:
-    """Each request once, whatever becomes of it; a sample of them is timed."""
+    """Failed requests count too. Only a sample of the requests is timed."""
     single = Single()
     client = single.client()
     for path in ("/a", "/a", "/b"):
@@ -128,8 +128,7 @@ def test_operations_are_counted_by_kind_and_timed() -> None:
     assert told["coord_proposed_entries_total",] >= 3
 
 
-def test_a_slow_answer_is_counted() -> None:
-    """The disk stood still meanwhile."""
+def test_a_write_delayed_by_a_stalled_disk_is_counted_as_slow() -> None:
     single = Single()
     client = single.client()
     single.pass_ms(100)
@@ -144,8 +143,7 @@ def test_a_slow_answer_is_counted() -> None:
     assert told["coord_operation_seconds_bucket", "1.0", "create"] == 1
 
 
-def test_elections_and_sessions_are_counted() -> None:
-    """With their reasons."""
+def test_elections_and_session_changes_are_counted_by_reason() -> None:
     single = Single()
     client = single.client()
     client.call(rq.Close())
@@ -156,8 +154,7 @@ def test_elections_and_sessions_are_counted() -> None:
     assert told["coord_session_changes_total", "expired"] == 0
 
 
-def test_readiness_is_a_metric_too() -> None:
-    """One line for each condition."""
+def test_coord_ready_drops_to_zero_for_a_failed_readiness_check() -> None:
     single = Single()
     assert samples(single)["coord_ready", "digest"] == 1
     single.node.digests.alarm = True
@@ -165,8 +162,7 @@ def test_readiness_is_a_metric_too() -> None:
     assert (told["coord_ready", "digest"], told["coord_digest_alarm",]) == (0, 1)
 
 
-async def test_the_port_serves_it(house: House) -> None:
-    """In the format that Prometheus asks for."""
+async def test_the_http_port_serves_metrics_in_the_prometheus_text_format(house: House) -> None:
     text = ""
     for _ in range(2):
         async with house.client.get(house.url("/metrics")) as answer:

@@ -1,4 +1,7 @@
-"""The feed: what pages are told, how little of it, and what happens when it is too much."""
+"""The feed of live updates for the web UI: its messages, access checks and limits.
+
+A page is a browser tab that subscribes to directories, that is, to znodes and their children.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ MINE = ("digest", "ann:hash")
 
 
 def stat_of(numbers: list[int]) -> Stat:
-    """A stat as the feed tells it."""
+    """Decode a Stat from the feed's format."""
     return Stat(*numbers)
 
 
@@ -45,18 +48,19 @@ def single() -> Single:
 
 @pytest.fixture
 def client(single: Single) -> Peer:
-    """Somebody who changes things."""
+    """A client that makes changes."""
     return single.client()
 
 
 @pytest.fixture
 async def feed(single: Single) -> Feed:
-    """Ticks by hand."""
+    """A feed whose ticks the test triggers."""
     return Feed(NodeAccess(single.node))
 
 
-async def test_a_page_hears_of_what_it_follows(feed: Feed, client: Peer) -> None:
-    """How children are now, and the directory itself; nothing of others."""
+async def test_a_page_receives_changes_only_for_the_directories_it_subscribed_to(
+    feed: Feed, client: Peer
+) -> None:
     page, other = Page(feed, "/a"), Page(feed, "/b")
     page.hear()
     other.hear()
@@ -76,8 +80,9 @@ async def test_a_page_hears_of_what_it_follows(feed: Feed, client: Peer) -> None
     feed.close()
 
 
-async def test_many_changes_of_one_node_are_one_piece_of_news(feed: Feed, client: Peer) -> None:
-    """What counts is how it is now."""
+async def test_many_changes_of_one_znode_are_coalesced_into_its_latest_stat(
+    feed: Feed, client: Peer
+) -> None:
     page = Page(feed, "/a")
     page.hear()
     for number in range(50):
@@ -88,10 +93,10 @@ async def test_many_changes_of_one_node_are_one_piece_of_news(feed: Feed, client
     feed.close()
 
 
-async def test_a_creation_and_a_deletion_are_news_of_the_parent_too(
+async def test_a_create_or_delete_is_also_reported_as_a_change_of_the_parent(
     feed: Feed, client: Peer
 ) -> None:
-    """Its row shows how many children it has."""
+    """The parent's row shows its number of children."""
     page = Page(feed, "/", "/a")
     page.hear()
     client.call(create("/a/y"))
@@ -103,8 +108,7 @@ async def test_a_creation_and_a_deletion_are_news_of_the_parent_too(
     feed.close()
 
 
-async def test_a_directory_that_goes_is_told(feed: Feed, client: Peer) -> None:
-    """Its stat is null."""
+async def test_a_deleted_directory_is_reported_with_a_null_stat(feed: Feed, client: Peer) -> None:
     page = Page(feed, "/a")
     page.hear()
     client.call(rq.Delete("/a/x", -1))
@@ -114,8 +118,9 @@ async def test_a_directory_that_goes_is_told(feed: Feed, client: Peer) -> None:
     feed.close()
 
 
-async def test_who_may_not_list_hears_nothing(feed: Feed, client: Peer) -> None:
-    """READ is asked of the directory, as for a listing."""
+async def test_a_page_without_read_permission_on_the_directory_receives_nothing(
+    feed: Feed, client: Peer
+) -> None:
     allowed = Listener(["/a"], (MINE,))
     to_end(feed.join_in_steps(allowed, None))
     page = Page(feed, "/a")
@@ -128,8 +133,10 @@ async def test_who_may_not_list_hears_nothing(feed: Feed, client: Peer) -> None:
     feed.close()
 
 
-async def test_above_its_grants_a_user_hears_what_it_could_list(feed: Feed, client: Peer) -> None:
-    """It heard nothing there, so its granted znodes never updated. Other names stay hidden."""
+async def test_above_a_users_grants_only_names_that_lead_to_a_grant_are_reported(
+    feed: Feed, client: Peer
+) -> None:
+    """Without these reports, the granted znodes would never update in the UI."""
     page = Page(feed, "/", "/a", who=(scope_identity({"/a/x": READ}),))
     page.hear()
     client.call(create("/a/hidden"))
@@ -150,8 +157,9 @@ async def test_above_its_grants_a_user_hears_what_it_could_list(feed: Feed, clie
     feed.close()
 
 
-async def test_a_closed_directory_stays_closed_when_it_goes(feed: Feed, client: Peer) -> None:
-    """The names of what was in it are news too."""
+async def test_deleting_an_unreadable_directory_does_not_reveal_its_children(
+    feed: Feed, client: Peer
+) -> None:
     client.call(rq.SetAcl("/a", (Acl(ALL & ~READ, "world", "anyone"),), -1))
     page = Page(feed, "/a")
     since = feed._now()
@@ -164,10 +172,9 @@ async def test_a_closed_directory_stays_closed_when_it_goes(feed: Feed, client: 
     feed.close()
 
 
-async def test_a_page_that_comes_back_hears_what_it_missed(
+async def test_a_page_that_resumes_with_a_token_receives_the_missed_changes(
     feed: Feed, single: Single, client: Peer
 ) -> None:
-    """Everything after its token, at once."""
     seen = Token(NodeAccess(single.node).event_history, single.node.reader.revision)
     client.call(rq.Set("/a/x", b"missed", -1))
     page = Page(feed, "/a", since=seen)
@@ -178,18 +185,20 @@ async def test_a_page_that_comes_back_hears_what_it_missed(
 
 
 @pytest.mark.parametrize(("history", "revision"), [(99, 1), (1, 1), (None, 10**12)])
-async def test_a_token_of_another_life_starts_the_page_over(feed, single, history, revision):
-    """From before a restore, from any other bootstrap, or ahead of this cluster."""
+async def test_a_token_from_another_history_or_a_future_revision_causes_a_reset(
+    feed, single, history, revision
+):
+    """A restore or another bootstrap gives a different history id."""
     since = Token(history or NodeAccess(single.node).event_history, revision)
     page = Page(feed, "/a", since=since)
     assert [kind for kind, _ in page.hear()] == ["open", "reset"]
     feed.close()
 
 
-async def test_too_much_at_once_is_said_to_be(
+async def test_too_many_changes_in_one_tick_set_the_more_flag_on_every_directory(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of all that is followed: the page looks at the rows in its sight."""
+    """The page then reloads its visible rows."""
     monkeypatch.setattr(changes, "LOOK_MAX", 3)
     page = Page(feed, "/", "/a")
     page.hear()
@@ -204,10 +213,10 @@ async def test_too_much_at_once_is_said_to_be(
     feed.close()
 
 
-async def test_of_much_news_of_one_directory_only_the_names_are_told(
+async def test_a_directory_with_many_changed_children_reports_only_their_names(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A page asks for those in its sight. The others are told as ever."""
+    """The page fetches the visible ones. Other directories are reported in full."""
     monkeypatch.setattr(changes, "ENTRIES_MAX", 2)
     page = Page(feed, "/", "/a")
     page.hear()
@@ -221,10 +230,9 @@ async def test_of_much_news_of_one_directory_only_the_names_are_told(
     feed.close()
 
 
-async def test_a_tick_is_split_into_steps(
+async def test_writes_between_the_steps_of_a_tick_are_not_lost(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever is written between them is told now or by the next tick, and nothing is lost."""
     monkeypatch.setattr(changes, "LOOK_A_STEP", 2)
     monkeypatch.setattr(feeds, "PAGES_A_STEP", 1)
     early, leaving = Page(feed, "/a"), Page(feed, "/a")
@@ -251,7 +259,7 @@ async def test_a_tick_is_split_into_steps(
 
 
 async def reset(page: Page) -> list[dict[str, Any]]:
-    """What it hears when it is told to start over; it must be, sooner or later."""
+    """Wait until the page receives ``reset`` events, and return their data."""
     while True:
         told = [data for kind, data in page.hear() if kind == "reset"]
         if told:
@@ -259,10 +267,10 @@ async def reset(page: Page) -> list[dict[str, Any]]:
         await asyncio.sleep(0)
 
 
-async def test_a_snapshot_installed_during_a_tick(
+async def test_a_snapshot_installed_during_a_tick_resets_pages_and_updates_continue(
     feed: Feed, single: Single, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The tree that the tick looks at is gone: pages start over, and hear of what follows."""
+    """The snapshot replaces the tree that the tick is reading."""
     monkeypatch.setattr(feeds, "TICK_S", 0.0)
     page = Page(feed, "/a")
     for number in range(5 * changes.LOOK_A_STEP):
@@ -270,7 +278,7 @@ async def test_a_snapshot_installed_during_a_tick(
     reader, looked = single.node.reader, changes.gather_steps
 
     def install(*arguments: Any) -> Any:
-        """In the first pause."""
+        """Install a snapshot after the first step."""
         steps = looked(*arguments)
         yield next(steps)
         single.node.on_installed()
@@ -289,10 +297,9 @@ async def test_a_snapshot_installed_during_a_tick(
     feed.close()
 
 
-async def test_a_tick_that_fails(
+async def test_a_failed_tick_is_logged_and_resets_pages_and_the_feed_keeps_running(
     feed: Feed, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It is in the log, and costs pages no more than what it would have told."""
     monkeypatch.setattr(feeds, "TICK_S", 0.0)
     page = Page(feed, "/a")
     with monkeypatch.context() as broken:
@@ -303,8 +310,9 @@ async def test_a_tick_that_fails(
     feed.close()
 
 
-async def test_a_page_that_reads_slowly_starts_over(feed: Feed, client: Peer) -> None:
-    """Its messages are bounded; what it reads in the end is no half of the story."""
+async def test_a_slow_page_gets_a_reset_when_its_message_queue_overflows(
+    feed: Feed, client: Peer
+) -> None:
     page = Page(feed, "/a")
     for number in range(3 * feeds.WAITING_MAX):
         client.call(rq.Set("/a/x", b"%d" % number, -1))
@@ -317,8 +325,8 @@ async def test_a_page_that_reads_slowly_starts_over(feed: Feed, client: Peer) ->
 
 
 @pytest.mark.slow
-async def test_many_pages_are_told_less_often(feed: Feed) -> None:
-    """But often enough to know that the node is there."""
+async def test_the_tick_interval_grows_with_the_number_of_pages_up_to_a_limit(feed: Feed) -> None:
+    """The limit lets pages still detect that the server is alive."""
     assert feed.tick_s == feeds.TICK_S
     for _ in range(2 * feeds.PAGES_A_TICK):
         to_end(feed.join_in_steps(Listener([], ()), None))
@@ -329,8 +337,8 @@ async def test_many_pages_are_told_less_often(feed: Feed) -> None:
     feed.close()
 
 
-async def test_the_pulse_beats_without_news(feed: Feed) -> None:
-    """A page can tell silence from peace."""
+async def test_an_idle_feed_sends_a_periodic_heartbeat(feed: Feed) -> None:
+    """A page can then distinguish an idle server from a lost connection."""
     page = Page(feed, "/a")
     page.hear()
     feed.tick()
@@ -344,10 +352,9 @@ async def test_the_pulse_beats_without_news(feed: Feed) -> None:
     feed.close()
 
 
-async def test_nothing_is_looked_at_without_pages(
+async def test_the_feed_task_ends_when_the_last_page_leaves(
     feed: Feed, single: Single, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The task ends with the last page."""
     monkeypatch.setattr(feeds, "TICK_S", 0.0)
     page = Page(feed, "/a")
     task = feed._task
@@ -358,18 +365,15 @@ async def test_nothing_is_looked_at_without_pages(
 
 
 @pytest.mark.parametrize("text", ["", "x", "1", "g.1", "1.x", "."])
-def test_what_is_no_token_is_none(text: str) -> None:
-    """A page then hears from now on."""
+def test_parsing_a_malformed_token_returns_none(text: str) -> None:
     assert Token.parse(text) is None
 
 
-def test_a_token_is_read_as_it_is_written() -> None:
-    """Revisions in decimal, histories in hexadecimal."""
+def test_a_token_round_trips_through_str_and_parse() -> None:
     assert Token.parse(str(Token(0xABC, 17))) == (0xABC, 17)
 
 
-def test_what_is_no_longer_kept_is_not_guessed(single: Single) -> None:
-    """Below the floor of history there is no answer."""
+def test_gather_returns_none_for_a_compacted_revision(single: Single) -> None:
     reader = single.node.reader
     reader.floor = reader.revision
     assert gather(reader, reader.revision - 1) is None
@@ -385,8 +389,9 @@ async def read_events(house: House, query: str, until: str) -> list[tuple[str, d
     return messages_of(raw)
 
 
-async def test_the_stream_is_served(house: House) -> None:
-    """Open, then the pulse: who leads, and whether the others can be reached."""
+async def test_the_feed_route_sends_open_and_then_a_pulse_with_the_cluster_status(
+    house: House,
+) -> None:
     told = await read_events(house, "?dir=/&dir=/zookeeper", "pulse")
     assert [kind for kind, _ in told][:2] == ["open", "pulse"]
     pulse = told[1][1]
@@ -394,8 +399,7 @@ async def test_the_stream_is_served(house: House) -> None:
     assert [member["id"] for member in pulse["members"]] == [1]
 
 
-async def test_bad_directories_are_refused(house: House) -> None:
-    """In words, as everywhere."""
+async def test_invalid_or_too_many_directories_are_refused_with_400(house: House) -> None:
     for query in ("?dir=a", "?dir=/a//b", "?" + "&".join(["dir=/a"] * 201)):
         async with house.client.get(house.url(f"/page/feed{query}")) as answer:
             assert answer.status == 400
@@ -403,8 +407,9 @@ async def test_bad_directories_are_refused(house: House) -> None:
 
 
 @pytest.mark.slow
-async def test_pages_are_bounded(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One too many is told to come again."""
+async def test_a_feed_stream_above_the_limit_gets_503_until_another_closes(
+    house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("coord.server.http.ui.feed_stream.PAGES_MAX", 1)
     async with house.client.get(house.url("/page/feed")) as first:
         assert first.status == 200

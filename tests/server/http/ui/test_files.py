@@ -1,4 +1,4 @@
-"""The files of the page: which there are, how they are sent, and that nothing else is."""
+"""The web UI's static files: how they are served and how they refer to each other."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ FILES = page.load()
 IMPORT = re.compile(r'^(?:import .*|\} )from "(.+)";$', re.MULTILINE)
 
 
-async def test_the_page_is_at_the_root(house: House) -> None:
-    """With a policy that lets nothing in but its own files."""
+async def test_the_ui_is_served_at_the_root_with_a_strict_content_security_policy(
+    house: House,
+) -> None:
     async with house.client.get(house.url("/")) as answer:
         assert (answer.status, answer.content_type) == (200, "text/html")
         policy = answer.headers["Content-Security-Policy"]
@@ -32,16 +33,16 @@ async def test_the_page_is_at_the_root(house: House) -> None:
         ("icon.svg", "image/svg+xml"),
     ],
 )
-async def test_every_file_has_its_type(house: House, name: str, content_type: str) -> None:
-    """The browser is told not to guess."""
+async def test_files_are_served_with_their_content_type_and_nosniff(
+    house: House, name: str, content_type: str
+) -> None:
     async with house.client.get(house.url(f"/page/{name}")) as answer:
         assert (answer.status, answer.content_type, answer.charset) == (200, content_type, "utf-8")
         assert answer.headers["X-Content-Type-Options"] == "nosniff"
         assert await answer.read() == FILES[name].body
 
 
-async def test_a_copy_that_still_holds_is_not_sent_again(house: House) -> None:
-    """304 for the tag that the file has, the file for any other."""
+async def test_a_matching_etag_returns_304(house: House) -> None:
     url = house.url("/page/js/main.js")
     async with house.client.get(url) as answer:
         tag = answer.headers["ETag"]
@@ -57,14 +58,14 @@ async def test_a_copy_that_still_holds_is_not_sent_again(house: House) -> None:
 @pytest.mark.parametrize(
     "name", ["", "js", "nothing.js", "..%2fdoors.py", "js/..%2f..%2f..%2fpage.py", "%00", "js/"]
 )
-async def test_nothing_else_is_served(house: House, name: str) -> None:
-    """Only names of files that were there at the start mean anything."""
+async def test_unknown_files_directories_and_path_traversal_return_404(
+    house: House, name: str
+) -> None:
     async with house.client.get(house.url(f"/page/{name}")) as answer:
         assert answer.status == 404
 
 
-def test_every_file_that_is_named_exists() -> None:
-    """In the page itself, and where modules import each other."""
+def test_every_file_that_the_index_or_an_import_refers_to_exists() -> None:
     index = FILES[page.INDEX].body.decode()
     named = re.findall(r'(?:href|src)="\.(/page/.+?)"', index)
     for name, file in FILES.items():
@@ -74,16 +75,16 @@ def test_every_file_that_is_named_exists() -> None:
     assert {name.removeprefix("/page/") for name in named} <= set(FILES)
 
 
-def test_no_file_is_left_over() -> None:
-    """What nobody names is dead; to be fetched beforehand is not enough."""
+def test_every_file_except_the_index_is_referenced() -> None:
+    """A ``modulepreload`` link alone does not count as a use."""
     text = "".join(file.body.decode() for file in FILES.values())
     text = re.sub(r"<link rel=.modulepreload.*", "", text)
     unnamed = {name for name in FILES if f"/page/{name}" not in text}
     assert unnamed == {page.INDEX}
 
 
-def test_every_module_is_fetched_beforehand() -> None:
-    """Else the browser would learn of them level by level, one round trip each."""
+def test_every_imported_module_is_preloaded() -> None:
+    """Otherwise the browser would need one round trip for each level of imports."""
     preloaded = re.findall(
         r'rel="modulepreload" href="\./page/(.+?)"', FILES[page.INDEX].body.decode()
     )
@@ -91,8 +92,10 @@ def test_every_module_is_fetched_beforehand() -> None:
     assert set(preloaded) == modules - {"js/main.js"}
 
 
-def test_only_the_path_prefix_is_handled_inline_and_nothing_comes_from_elsewhere() -> None:
-    """The policy would refuse it; better never to try. The SVG namespace is a name, no address."""
+def test_the_ui_has_no_external_urls_inner_html_or_unexpected_inline_code() -> None:
+    """The content security policy would block them. The two inline scripts handle the path prefix,
+    and the SVG namespace is not a URL that is fetched.
+    """
     index = FILES[page.INDEX].body.decode()
     assert not re.search(r"<style|\sstyle=|\son\w+=", index)
     inline = re.findall(r"<script(?![^>]*\ssrc=)[^>]*>", index)
@@ -102,8 +105,10 @@ def test_only_the_path_prefix_is_handled_inline_and_nothing_comes_from_elsewhere
         assert not re.search(r"https?://[\w.]|innerHTML|outerHTML|insertAdjacentHTML", text), name
 
 
-def test_views_read_only_through_a_visit() -> None:
-    """A visit drops late replies. A module that made its own requests would bypass it."""
+def test_view_modules_do_not_call_fetch_or_the_api_helpers_directly() -> None:
+    """Views must read through ``visit.js``, which drops replies that arrive after the user has
+    left.
+    """
     direct = re.compile(r"import .*\b(ask|get)\b.*/api\.js|\bfetch\(")
     found = {name for name, file in FILES.items() if direct.search(file.body.decode())}
     page_wide = {"api", "app", "clients", "live", "login", "visit"}

@@ -1,4 +1,4 @@
-"""Editing ACLs, and what signing in says, as an administrator and as a confined user."""
+"""Editing ACLs and signing in, as an administrator and as a user with limited grants."""
 
 from __future__ import annotations
 
@@ -92,8 +92,10 @@ def refused(page, why):
 
 
 @pytest.mark.parametrize(("user", "path"), [("boss", "/all"), ("dev", "/app/owned")])
-def test_every_scheme(edit, root, user, path):
-    """An admin grant passes every ACL, so there is no warning. A stored hash is kept."""
+def test_the_acl_editor_saves_entries_of_every_scheme_and_keeps_a_stored_hash(
+    edit, root, user, path
+):
+    """An admin grant overrides every ACL, so no lockout warning appears."""
     kept = Acl(READ, "digest", digest_id("old", "kept"))
     root.create(path, acl=[*OPEN, kept])
     page = edit(user, path)
@@ -122,8 +124,8 @@ def test_every_scheme(edit, root, user, path):
     assert page.evaluate("document.activeElement.textContent") == "Edit ACL"
 
 
-def test_a_lockout_needs_confirmation(edit, root):
-    """The loss of read can be undone in the UI, and that of admin cannot."""
+def test_removing_the_users_own_read_or_admin_permission_needs_confirmation(edit, root):
+    """The loss of read can be undone in the UI, but the loss of admin cannot."""
     root.create("/lockout")
     page = edit("guest", "/lockout")
     entry(page, 1).get_by_label("read").uncheck()
@@ -142,7 +144,7 @@ def test_a_lockout_needs_confirmation(edit, root):
 
 
 def test_a_concurrent_change_is_not_overwritten(edit, root):
-    """A recreated znode counts as one, although its ACL version is the same."""
+    """Recreating the znode counts as a change, although the ACL version is the same."""
     root.create("/raced")
     page = edit("boss", "/raced")
     entry(page, 1).wait_for()
@@ -157,8 +159,10 @@ def test_a_concurrent_change_is_not_overwritten(edit, root):
     assert list(root.get_acl("/raced")[0]) == [*OPEN, Acl(READ | ADMIN, "sasl", "theirs")]
 
 
-def test_hidden_hashes_are_never_written(edit, new_tab, root):
-    """They are hidden from a user without admin. Another tool may have stored a hidden one."""
+def test_the_acl_editor_never_saves_a_masked_password_hash(edit, new_tab, root):
+    """Hashes are masked for a user without admin, and another tool may have stored a
+    masked hash.
+    """
     root.create("/app/hidden", acl=[*OPEN, Acl(ALL, "digest", "app:x")])
     page = new_tab(errors_allowed=True).open("#/tree/app/hidden?tab=access")
     sign_in(page, "dev", "secret")
@@ -172,8 +176,7 @@ def test_hidden_hashes_are_never_written(edit, new_tab, root):
     refused(edit("boss", "/app/hidden"), "Entry 2: enter a name and its password")
 
 
-def test_a_mistake_does_not_look_like_a_login(new_tab, root):
-    """A wrong password is refused, and a wrong name is marked until the user signs out."""
+def test_sign_in_refuses_a_wrong_password_and_marks_an_unknown_user_unverified(new_tab, root):
     page = new_tab(errors_allowed=True).open()
     sign_in(page, "boss", "mistyped")
     page.get_by_role("alert").get_by_text("wrong user name or password").wait_for()
@@ -186,8 +189,9 @@ def test_a_mistake_does_not_look_like_a_login(new_tab, root):
     assert page.get_by_text("unverified", exact=True).count() == 0
 
 
-def test_a_new_cluster_says_what_the_name_is_for(chromium, tmp_path):
-    """History does show it."""
+def test_without_users_sign_in_explains_that_the_name_is_recorded_in_the_history(
+    chromium, tmp_path
+):
     with closing(PageCluster(tmp_path, 1)) as fresh, closing(chromium.new_page()) as page:
         fresh.run(1)
         page.set_default_timeout(PATIENCE_MS)

@@ -27,7 +27,7 @@ def child(page, name):
 
 
 def create_all(client, paths):
-    """A thousand at a time."""
+    """Create the znodes in transactions of 1,000."""
     for start in range(0, len(paths), 1_000):
         with client.transaction() as txn:
             for path in paths[start : start + 1_000]:
@@ -95,14 +95,16 @@ def test_signing_out_hides_values_without_waiting_for_the_server(tab, client):
 
 
 def test_a_preview_that_a_lagging_server_withheld_is_read_again(tab, client):
-    """A stat has no revision for its ACL, so the request cannot wait for a new grant."""
+    """A Stat has no revision for its ACL, so the request cannot wait until an ACL change is
+    applied.
+    """
     client.create("/granted/key", b"open", make_parents=True)
     withheld = {"children": [{"name": "key", "value_preview": None}]}
     tab.page.route(re.compile("previews="), lambda it: it.fulfill(json=withheld), times=1)
     child(tab.open("#/tree/granted"), "key").get_by_text("open").wait_for()
 
 
-def test_a_listing_that_the_feed_has_overtaken_is_read_again(tab, client):
+def test_a_listing_that_is_older_than_a_live_update_is_read_again(tab, client):
     client.create("/belated/key", b"", make_parents=True)
     page, held = tab.open("#/tree/belated?tab=details"), []
     page.locator("#tab-panel dl").first.wait_for()
@@ -120,7 +122,7 @@ def test_a_listing_that_the_feed_has_overtaken_is_read_again(tab, client):
 
 
 def test_a_value_stays_selected_for_copying(tab, client):
-    """The rows were replaced half a second after every press."""
+    """Redrawing the rows after a click would clear the selection."""
     client.create("/copied/user", b"orders", make_parents=True)
     tab.page.clock.install()
     page = tab.open("#/tree/copied")
@@ -152,8 +154,8 @@ def test_the_reversed_list_follows_the_newest_entries(tab, client, count):
     assert listed(page).get_by_role("link").all_inner_texts() == names[::-1][100:200]
 
 
-def test_several_children_are_deleted_and_brought_back(tab, client):
-    """Undo leaves an earlier delete alone, and the focus stays in the pane."""
+def test_selected_children_are_deleted_and_restored_by_undo(tab, client):
+    """Undo does not restore an earlier delete, and the focus stays in the pane."""
     for name in ("a", "b/deep", "c", "earlier"):
         client.create(f"/several/{name}", name.encode(), make_parents=True)
     page = tab.open("#/tree/several/earlier")
@@ -185,8 +187,7 @@ def test_several_children_are_deleted_and_brought_back(tab, client):
     assert client.exists("/several/earlier") is None
 
 
-def test_a_child_that_changed_after_the_question_stops_the_delete(new_tab, client):
-    """As for a single znode."""
+def test_nothing_is_deleted_if_a_selected_child_changes_before_the_confirmation(new_tab, client):
     for name in "ab":
         client.create(f"/contested/{name}", make_parents=True)
     page = new_tab(errors_allowed=True).open("#/tree/contested")
@@ -200,8 +201,8 @@ def test_a_child_that_changed_after_the_question_stops_the_delete(new_tab, clien
     assert client.exists("/contested").num_children == 2
 
 
-def test_types_are_shown(tab, client):
-    """Also for a child that the feed reports, although the feed has no types."""
+def test_container_and_ttl_znodes_are_labelled_with_their_type(tab, client):
+    """This includes a child that is added live, although the update feed does not carry types."""
     client.create("/types/box", mode=CreateMode.CONTAINER, make_parents=True)
     page = tab.open("#/tree/types")
     child(page, "box").get_by_text("container").wait_for()
@@ -239,8 +240,7 @@ def test_undo_leaves_the_deletes_of_other_clients_alone(tab, client):
     assert client.exists("/working/big").num_children == 450
 
 
-def test_undo_brings_back_a_single_znode(tab, client):
-    """The undo's path is then the deleted znode itself."""
+def test_undo_restores_a_single_deleted_znode(tab, client):
     client.create("/single/key", b"kept", make_parents=True)
     page = tab.open("#/tree/single/key")
     sign_in(page)
@@ -252,8 +252,7 @@ def test_undo_brings_back_a_single_znode(tab, client):
     assert client.get("/single/key").data == b"kept"
 
 
-def test_a_recreated_subtree_is_not_deleted(new_tab, client):
-    """It is not the one that the dialog has described."""
+def test_a_subtree_recreated_while_the_delete_dialog_is_open_is_not_deleted(new_tab, client):
     client.create("/replaced/old", make_parents=True)
     page = new_tab(errors_allowed=True).open("#/tree/replaced")
     sign_in(page)
@@ -284,8 +283,7 @@ def test_a_protected_value_stays_on_the_server_until_it_is_clicked(tab, client):
     assert "hunter2-other" not in received
 
 
-def test_back_returns_to_the_same_rows(tab, client):
-    """It forgot Reverse, the page, the position in it, the format of the value and the tab."""
+def test_back_restores_the_order_page_scroll_position_format_and_tab(tab, client):
     client.create("/back", b"folder")
     create_all(client, [f"/back/e{number:03}" for number in range(250)])
     page = tab.open("#/tree/back")
@@ -303,8 +301,7 @@ def test_back_returns_to_the_same_rows(tab, client):
     page.get_by_role("button", name="Hex", pressed=True).wait_for()
 
 
-def test_changes_are_offered_only_while_they_are_allowed(tab, client):
-    """A user who could only read was offered Edit and Delete."""
+def test_edit_delete_and_restore_are_offered_only_while_the_acls_allow_them(tab, client):
     for name in ("kept", "gone"):
         client.create(f"/changeable/app/{name}", b"x", make_parents=True)
     client.set("/changeable/app", b"second")

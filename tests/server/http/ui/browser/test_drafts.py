@@ -1,4 +1,4 @@
-"""What the user has entered is not discarded without a question."""
+"""Unsaved input is not discarded without confirmation."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ def press(within, name):
     within.get_by_role("button", name=name, exact=True).click()
 
 
-def test_every_way_out_of_a_dialog_asks(tab, client):
-    """A browser lets a page refuse only the first of several presses of Escape."""
+def test_every_way_of_closing_a_dialog_with_unsaved_input_asks_for_confirmation(tab, client):
+    """Escape is pressed three times, because a browser lets a page cancel only the first press."""
     client.create("/draft/child", make_parents=True)
     page = tab.open("#/tree/draft?tab=access")
     sign_in(page)
@@ -42,15 +42,15 @@ def test_every_way_out_of_a_dialog_asks(tab, client):
         page.once("dialog", lambda question: question.accept())
         page.keyboard.press("Escape")
         page.locator("dialog").wait_for(state="detached")
-    # A typed confirmation is not worth a question, which Playwright would answer with "no".
+    # A typed delete confirmation is discarded without a prompt, which Playwright would dismiss.
     press(page, "Delete")
     dialog.get_by_role("textbox").fill("typed")
     page.keyboard.press("Escape")
     page.locator("dialog").wait_for(state="detached")
 
 
-def test_an_edit_outlives_the_login(chromium, tmp_path):
-    """The page of a cluster that requires a login used to reload when the login ended."""
+def test_an_unsaved_edit_can_be_saved_after_signing_in_again(chromium, tmp_path):
+    """The page must not reload when a required login ends."""
     node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
     settings = ("--set", "auth.required=true", "--set", f"node.http={http}")
     secret = {"COORD_ZOOKEEPER_SUPER_DIGEST": digest_of("ann:secret")}

@@ -1,4 +1,4 @@
-"""Changing things: only when signed in, with the version that was seen, and after a warning."""
+"""Editing in the web UI: sign-in, version conflicts and warnings."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 
 def test_nothing_can_be_changed_without_signing_in(tab: Tab, client: SyncClient) -> None:
-    """The page offers to sign in instead; Escape leaves everything as it was."""
     client.create("/guest", b"")
     page = tab.open("#/tree/guest")
     page.get_by_role("button", name="Sign in to change").click()
@@ -28,8 +27,7 @@ def test_nothing_can_be_changed_without_signing_in(tab: Tab, client: SyncClient)
         assert page.get_by_role("button", name=name, exact=True).count() == 0
 
 
-def test_create_edit_and_delete(tab: Tab, client: SyncClient) -> None:
-    """From signing in to signing out."""
+def test_a_signed_in_user_creates_edits_and_deletes_a_znode(tab: Tab, client: SyncClient) -> None:
     client.create("/edit")
     page = tab.open("#/tree/edit")
     sign_in(page)
@@ -61,10 +59,9 @@ def test_create_edit_and_delete(tab: Tab, client: SyncClient) -> None:
     page.get_by_role("button", name="Sign in to change").wait_for()
 
 
-def test_a_change_of_somebody_else_is_never_overwritten_unseen(
+def test_a_concurrent_change_is_shown_and_overwritten_only_on_confirmation(
     new_tab: OpenTab, client: SyncClient
 ) -> None:
-    """The version that was seen is sent; who wants to replace theirs says so."""
     client.create("/conflict", b"seen")
     tab = new_tab(errors_allowed=True)
     page = tab.open("#/tree/conflict")
@@ -86,10 +83,12 @@ def test_a_change_of_somebody_else_is_never_overwritten_unseen(
     assert all("412" in error or "409" in error for error in tab.errors)
 
 
-def test_what_took_the_place_of_a_node_is_neither_deleted_nor_overwritten(
+def test_a_znode_recreated_while_a_dialog_is_open_is_not_deleted_or_overwritten(
     new_tab: OpenTab, client: SyncClient
 ) -> None:
-    """A lock's next holder, say, is at the version of the one before."""
+    """A version check is not enough: a lock's next holder znode, for example, has the
+    same version.
+    """
     client.create("/held", b"first")
     page = new_tab(errors_allowed=True).open("#/tree/held")
     sign_in(page)
@@ -109,8 +108,9 @@ def test_what_took_the_place_of_a_node_is_neither_deleted_nor_overwritten(
         assert client.get("/held").data == b"next"
 
 
-def test_a_deletion_says_what_will_go(tab: Tab, client: SyncClient) -> None:
-    """How many nodes, which, and the path has to be typed."""
+def test_deleting_a_subtree_lists_its_znodes_and_requires_typing_the_path(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/doomed")
     for name in ("one", "two", "three"):
         client.create(f"/doomed/{name}")
@@ -132,8 +132,7 @@ def test_a_deletion_says_what_will_go(tab: Tab, client: SyncClient) -> None:
     assert client.exists("/doomed") is None
 
 
-def test_a_value_of_bytes_is_edited_as_bytes(tab: Tab, client: SyncClient) -> None:
-    """What is no text never passes through one."""
+def test_a_binary_value_is_edited_as_hex(tab: Tab, client: SyncClient) -> None:
     client.create("/binary", b"\xff\x00\x01")
     page = tab.open("#/tree/binary")
     sign_in(page)
@@ -148,8 +147,9 @@ def test_a_value_of_bytes_is_edited_as_bytes(tab: Tab, client: SyncClient) -> No
     assert client.get("/binary").data == b"\xff\x00\x02"
 
 
-def test_breaking_json_brings_a_warning(tab: Tab, client: SyncClient) -> None:
-    """The warning follows the text, and a value that is broken on purpose can still be saved."""
+def test_editing_json_into_invalid_json_shows_a_warning_but_can_be_saved(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/was-json", b'{"rate": 1}')
     page = tab.open("#/tree/was-json")
     sign_in(page)

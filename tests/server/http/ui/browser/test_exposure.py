@@ -1,4 +1,4 @@
-"""No dialog leaves a znode more open than it was, or than its parent, without saying so first."""
+"""Dialogs warn before they make a znode more accessible than it was, or than its parent is."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ def press(within, name):
 
 
 def acl_of(client, path):
-    """As a list."""
+    """The znode's ACL as a list."""
     return list(client.get_acl(path)[0])
 
 
-def test_the_page_agrees_with_the_model_on_what_is_more_open(tab):
-    """The dialogs decide before there is a request."""
+def test_newly_granted_gives_the_same_result_in_javascript_and_python(tab):
+    """The dialogs need the result before they send a request."""
     rng = random.Random(3)
     who = [("world", "anyone"), ("auth", ""), ("sasl", "a"), ("sasl", "b"), ("digest", "a:h")]
     acls = [[Acl(rng.randint(1, ALL), *it) for it in rng.choices(who, k=3)] for _ in range(400)]
@@ -92,7 +92,7 @@ def test_create_copies_the_acl_of_the_nearest_parent(visit, app):
 
 
 def test_create_warns_of_an_acl_that_locks_the_user_out(visit, app):
-    """Ann may only hand znodes in, and may not see the ACL."""
+    """Ann has only the create permission on the parent, and cannot read its ACL."""
     app.create("/office/inbox", make_parents=True)
     app.set_acl("/office/inbox", [APP, ANN._replace(perms=CREATE)])
     page, dialog = visit("/office")
@@ -108,8 +108,8 @@ def test_create_warns_of_an_acl_that_locks_the_user_out(visit, app):
     assert acl_of(app, "/office/inbox/letter") == acl_of(app, "/office/inbox")
 
 
-def test_create_stops_if_the_parent_was_opened_meanwhile(visit, app):
-    """The user was told that the value would be private."""
+def test_create_is_aborted_if_the_parents_acl_became_open_meanwhile(visit, app):
+    """The dialog showed that the new znode would be private."""
     app.create("/reopened", acl=[APP, ANN])
     page, dialog = visit("/reopened")
     press(page, "Create")
@@ -121,8 +121,8 @@ def test_create_stops_if_the_parent_was_opened_meanwhile(visit, app):
     assert app.exists("/reopened/secret") is None
 
 
-def test_the_acl_editor_asks_before_it_opens_a_znode(visit, app, cluster):
-    """The parent's ACL is one click away."""
+def test_the_acl_editor_asks_for_confirmation_before_it_widens_access(visit, app, cluster):
+    """The user can keep the current ACL, use the parent's ACL, or save anyway."""
     app.create("/widened", acl=[APP, ANN])
     narrow = [APP._replace(perms=READ | ADMIN), ANN]
     app.create("/widened/key", acl=narrow)
@@ -163,7 +163,7 @@ def test_a_copy_can_keep_the_target_protected(visit, app):
 
 
 def test_a_restore_can_protect_a_recreated_parent(visit, app):
-    """The application has recreated it with the open ACL."""
+    """The application has recreated the parent with the open ACL."""
     app.create("/recreated")
     for path in ("/recreated/app", "/recreated/app/key"):
         app.create(path, acl=[APP, ANN])
@@ -216,7 +216,8 @@ def test_an_export_is_edited_loaded_and_undone(visit, app, client, tmp_path):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
-def test_a_path_below_the_exported_one_gets_its_part_as_in_the_shell(visit, app, encoding):
+def test_loading_at_a_path_below_the_exported_root_loads_only_that_subtree(visit, app, encoding):
+    """The command line behaves the same way."""
     top = f"/encoded-{encoding}"
     app.create(top)
     znodes = {".": {"value": "whole"}, "part": {"value": "part"}}
@@ -248,8 +249,7 @@ def test_a_file_with_a_huge_sequence_counter_can_be_loaded_without_it(visit, app
     assert app.get("/counted/queue/job-0000999999").data == b"v"
 
 
-def test_an_export_goes_on_when_another_znode_is_selected(visit, app):
-    """A large one takes a while."""
+def test_an_export_continues_when_another_znode_is_selected(visit, app):
     app.create("/awaited/child", make_parents=True)
     page, _ = visit("/awaited")
     held = []

@@ -52,7 +52,7 @@ def hold(page, route):
 
 
 def wait_held(page):
-    """Later requests pass again."""
+    """Wait until a reply is held back, and let later requests pass."""
     page.wait_for_function("() => held.length")
     page.evaluate("pattern = null")
 
@@ -64,8 +64,8 @@ def has_effect(page, leave_to, *, fails=False):
     return page.evaluate(RELEASE, fails)
 
 
-def test_every_tab_and_view(tab, client):
-    """A new tab or view fails this test until it is listed here."""
+def test_a_late_reply_has_no_effect_after_leaving_any_tab_or_view(tab, client):
+    """A new tab or view fails this test until it is listed in TABS or VIEWS."""
     for name in "ab":
         client.create(f"/late/{name}", b"value", make_parents=True)
     tab.page.add_init_script(HOLD)
@@ -108,8 +108,7 @@ def test_every_tab_and_view(tab, client):
             assert not has_effect(page, here, fails=fails), name
 
 
-def test_a_late_reply_opens_no_dialog(tab, client):
-    """The user has moved on within the tree."""
+def test_a_late_reply_opens_no_dialog_after_the_user_switched_tabs(tab, client):
     client.create("/later")
     tab.page.add_init_script(HOLD)
     page = tab.open("#/tree/later?tab=access")

@@ -1,4 +1,4 @@
-"""The page's own algorithms, in the browser that runs them."""
+"""Unit tests of the web UI's JavaScript modules, run in a browser."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="module")
 def page(shared_tab: Tab) -> Page:
-    """Somewhere to run."""
+    """A page in which to run scripts."""
     return shared_tab.open()
 
 
@@ -28,8 +28,7 @@ def run(page: Page, module: str, body: str, argument: Any = None) -> Any:
     )
 
 
-def test_differences_turn_one_text_into_the_other(page: Page) -> None:
-    """Whatever the texts: what is kept and removed is the one, kept and added the other."""
+def test_both_texts_can_be_reconstructed_from_their_diff(page: Page) -> None:
     rng = random.Random(7)
     pairs = [
         ["\n".join(rng.choices("abcd", k=rng.randrange(12))) for _ in range(2)] for _ in range(200)
@@ -43,8 +42,7 @@ def test_differences_turn_one_text_into_the_other(page: Page) -> None:
         assert ("\n".join(kept), "\n".join(made)) == (left, right)
 
 
-def test_a_small_difference_in_a_long_text_is_small(page: Page) -> None:
-    """Equal lines far from it are only counted."""
+def test_a_diff_skips_unchanged_lines_beyond_three_lines_of_context(page: Page) -> None:
     left = [f"line {number}" for number in range(5_000)]
     right = [*left[:2_000], "new", *left[2_001:]]
     lines = run(
@@ -55,8 +53,7 @@ def test_a_small_difference_in_a_long_text_is_small(page: Page) -> None:
     assert (lines[4]["left"], lines[5]["right"]) == (2_001, 2_001)
 
 
-def test_texts_with_nothing_in_common_are_compared_within_bounds(page: Page) -> None:
-    """All of one goes, all of the other comes."""
+def test_a_diff_of_long_unrelated_texts_removes_and_adds_every_line(page: Page) -> None:
     texts = ["\n".join(f"{side}{number}" for number in range(3_000)) for side in "ab"]
     lines = run(page, "values/diff", "return m.difference(...x).map(it => it.kind);", texts)
     assert lines == ["removed"] * 3_000 + ["added"] * 3_000
@@ -68,15 +65,13 @@ MSGPACK = [
 ]  # fmt: skip
 
 
-def test_messagepack_is_read_as_it_was_written(page: Page) -> None:
-    """Every kind of value, at every width."""
+def test_messagepack_values_of_json_types_are_decoded_unchanged(page: Page) -> None:
     packed = [list(msgpack.packb(value)) for value in MSGPACK]
     found = run(page, "values/msgpack", "return x.map(it => m.decode(new Uint8Array(it)));", packed)
     assert found == MSGPACK
 
 
-def test_messagepack_beyond_json_is_spelled_out(page: Page) -> None:
-    """Bytes, integers that JavaScript would round, maps with other keys, times."""
+def test_messagepack_values_that_json_lacks_are_decoded_to_a_readable_form(page: Page) -> None:
     values = [b"\x00\xff", 2**64 - 1, {1: 2}, msgpack.Timestamp(0, 0), msgpack.ExtType(5, b"a")]
     packed = [list(msgpack.packb(value)) for value in values]
     found = run(page, "values/msgpack", "return x.map(it => m.decode(new Uint8Array(it)));", packed)
@@ -89,8 +84,10 @@ def test_messagepack_beyond_json_is_spelled_out(page: Page) -> None:
     ]
 
 
-def test_what_is_no_messagepack_is_refused(page: Page) -> None:
-    """Cut off, followed by more, longer than it can be, nested without end, no such type."""
+def test_invalid_messagepack_is_refused(page: Page) -> None:
+    """The cases are truncated or trailing data, an unknown type, an impossible length, excessive
+    nesting and invalid UTF-8.
+    """
     bad = [
         [], [0xC1], [0x92, 1], [1, 2], [0xDD, 255, 255, 255, 255], [0x91] * 5_000 + [1],
         [0xA2, 0xFF, 0xFF],
@@ -101,15 +98,14 @@ def test_what_is_no_messagepack_is_refused(page: Page) -> None:
     assert "read" not in run(page, "values/msgpack", body, bad)
 
 
-def test_names_are_ordered_as_the_tree_orders_them(page: Page) -> None:
-    """By UTF-8 bytes, which for characters beyond the first 65,536 is not JavaScript's order."""
+def test_compare_names_sorts_by_utf_8_bytes_like_the_server(page: Page) -> None:
+    """JavaScript's default order differs for characters above U+FFFF."""
     names = ["b", "a", "aa", "", "é", "\uffee", "😀", "Z", "日本", "\U0010ffff"]
     found = run(page, "paths", "return x.sort(m.compareNames);", names)
     assert found == sorted(names, key=str.encode)
 
 
-def test_an_address_is_read_as_it_was_written(page: Page) -> None:
-    """Whatever a name holds; what cannot be read leads to the root."""
+def test_paths_round_trip_through_the_url_and_an_invalid_url_gives_the_root(page: Page) -> None:
     paths = ["/", "/a", "/a b/c?d#e", "/%2f", "/日本/😀", "/&amp;=+"]
     body = "return x.map(p => m.parseAddress(m.address('tree', p, { at: 7 })));"
     found = run(page, "paths", body, paths)
@@ -118,8 +114,7 @@ def test_an_address_is_read_as_it_was_written(page: Page) -> None:
     assert run(page, "paths", "return m.parseAddress('#/tree/%E0%A4%A').path;") == "/"
 
 
-def test_rows_of_an_open_tree_can_be_asked_for_in_any_order(page: Page) -> None:
-    """The row of a number and the number of a row agree, whatever is open and known."""
+def test_row_numbers_and_paths_map_to_each_other_in_a_partly_loaded_tree(page: Page) -> None:
     body = """
       const stat = children => ({ children });
       const tree = new m.Tree();
@@ -137,8 +132,7 @@ def test_rows_of_an_open_tree_can_be_asked_for_in_any_order(page: Page) -> None:
     assert is_consistent
 
 
-def test_a_fresh_look_at_some_rows_leaves_the_others(page: Page) -> None:
-    """What has gone or come among them, at the edges too, and nothing else."""
+def test_reconcile_adds_and_removes_rows_only_within_the_reloaded_range(page: Page) -> None:
     body = """
       const rows = names => [...names].map(name => ({ name, stat: { children: 0 } }));
       const make = () => {
@@ -156,8 +150,8 @@ def test_a_fresh_look_at_some_rows_leaves_the_others(page: Page) -> None:
     assert run(page, "tree/model", body) == ["adegik", "bcegik", "aceg"]
 
 
-def test_rows_in_sight_are_read_again_when_they_were_named(page: Page) -> None:
-    """Not for what lies elsewhere; a name that is not known may be new among them."""
+def test_a_change_marks_the_visible_rows_as_stale_only_if_it_can_affect_them(page: Page) -> None:
+    """An unknown name may be a new child among the visible rows."""
     body = """
       const make = isComplete => {
         const d = new m.Directory("/", 0);
@@ -194,8 +188,7 @@ def test_imported_session_ids_are_not_rounded(page: Page) -> None:
     assert run(page, "format", body, response) == [hex(session), 2**53 - 1, text]
 
 
-def test_natural_order(page: Page) -> None:
-    """Numbers of any length count by value, and names with equal numbers still differ."""
+def test_natural_order_compares_numbers_of_any_length_by_value(page: Page) -> None:
     names = ["1", "a", "a-1", "a01", "a1", "a01b", "a2", "a10", "a" + "9" * 30, "a1" + "0" * 30]
     names += ["ab", "v1.9", "v1.10", "\uffee", "😀"]
     shuffled = random.Random(1).sample(names, len(names))
@@ -203,7 +196,7 @@ def test_natural_order(page: Page) -> None:
 
 
 def test_a_busy_queue_is_not_read_whole_at_every_update(page: Page) -> None:
-    """The clock is the test's. The head stays current, and the tail follows after a rest."""
+    """The first rows are refreshed at every update, and all rows only after a pause."""
     body = """
       const { Tree } = await import("/page/js/tree/model.js");
       const name = number => `job-${String(number).padStart(10, "0")}`;

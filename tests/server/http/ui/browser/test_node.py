@@ -1,4 +1,4 @@
-"""One node: its value in every form, its past, and the differences between."""
+"""The view of one znode: value formats, details, history and diffs."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ def form(page: Page) -> str:
     return page.locator(".segments [aria-pressed=true]").inner_text()
 
 
-def test_a_value_is_shown_in_the_form_that_suits_it(tab: Tab, client: SyncClient) -> None:
-    """JSON, MessagePack, text, and bytes for the rest; the others can be chosen where they fit."""
+def test_a_value_is_shown_as_json_messagepack_text_or_hex_by_its_content(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/forms")
     client.create("/forms/json", json.dumps({"replicas": 3, "<b>": None}).encode())
     client.create("/forms/packed", msgpack.packb({"port": 8080, "raw": b"\x00\xff"}))
@@ -55,8 +56,9 @@ def test_a_value_is_shown_in_the_form_that_suits_it(tab: Tab, client: SyncClient
     page.get_by_text("The value is empty.").wait_for()
 
 
-def test_a_megabyte_of_bytes(tab: Tab, client: SyncClient) -> None:
-    """The whole of it can be reached and downloaded; few lines of it are in the document."""
+def test_a_1_mib_value_can_be_scrolled_and_downloaded_with_few_rows_rendered(
+    tab: Tab, client: SyncClient
+) -> None:
     value = bytes(number % 251 for number in range(MIB))
     client.create("/megabyte", value)
     page = tab.open("#/tree/megabyte")
@@ -72,8 +74,9 @@ def test_a_megabyte_of_bytes(tab: Tab, client: SyncClient) -> None:
     assert download.value.suggested_filename == "megabyte"
 
 
-def test_details_and_access_are_in_words(tab: Tab, client: SyncClient) -> None:
-    """Not in ZooKeeper's abbreviations."""
+def test_the_details_and_access_tabs_use_words_not_zookeeper_abbreviations(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/words", b"1")
     client.set("/words", b"22")
     page = tab.open("#/tree/words?tab=details")
@@ -91,7 +94,6 @@ def test_details_and_access_are_in_words(tab: Tab, client: SyncClient) -> None:
 
 
 def test_any_two_revisions_can_be_compared(tab: Tab, client: SyncClient) -> None:
-    """Line by line, JSON by its members; who made them and from where is beside them."""
     client.create("/past", json.dumps({"a": 1, "b": 1}).encode())
     for number in (2, 3):
         client.set("/past", json.dumps({"a": 1, "b": number}).encode())
@@ -110,8 +112,9 @@ def test_any_two_revisions_can_be_compared(tab: Tab, client: SyncClient) -> None
     assert page.locator(".difference li.added").get_by_text('"b": 3').is_visible()
 
 
-def test_the_tree_as_of_a_revision(tab: Tab, client: SyncClient) -> None:
-    """All of it, as it was; the page says so, offers no change, and comes back to now."""
+def test_a_past_revision_is_shown_read_only_with_a_button_to_return_to_the_present(
+    tab: Tab, client: SyncClient
+) -> None:
     # The tree draws only the rows in sight, so this name must sort before those of other tests.
     client.create("/0-then")
     client.create("/0-then/gone", b"once here")
@@ -133,8 +136,7 @@ def test_the_tree_as_of_a_revision(tab: Tab, client: SyncClient) -> None:
     tab.errors = [error for error in tab.errors if "404" not in error]
 
 
-def test_back_returns_to_older_changes_and_deletes(tab, client):
-    """Both tabs started again at their first page."""
+def test_back_returns_to_the_same_page_of_the_history_and_deleted_tabs(tab, client):
     client.create("/earlier")
     with client.transaction() as txn:
         for number in range(201):
@@ -160,8 +162,8 @@ def test_back_returns_to_older_changes_and_deletes(tab, client):
         page.get_by_role("cell", name=last, exact=True).wait_for()
 
 
-def test_the_page_works_while_the_browser_refuses_to_store_its_state(tab, client):
-    """Safari throws after 100 calls in a short time, and the previous znode stayed on display."""
+def test_navigation_works_when_history_replace_state_throws(tab, client):
+    """Safari throws after 100 calls in a short time."""
     client.create("/refused/child", b"the next value", make_parents=True)
     page = tab.open("#/tree/refused")
     link = page.get_by_role("region", name="Children", exact=True).get_by_role("link", name="child")

@@ -44,8 +44,7 @@ def heading_of(page, pattern):
 
 
 @pytest.mark.parametrize(("width", "height"), [(390, 844), (320, 568), (1024, 768)])
-def test_nothing_is_cut_off(tab, cluster, client, width, height):
-    """The columns "Status" and "Changed by" used to lie beyond the edge of the screen."""
+def test_no_view_or_dialog_is_cut_off_on_a_small_screen(tab, cluster, client, width, height):
     top, page = f"/phone{width}", tab.page
     path = f"{top}/{LONG}"
     client.create(top)
@@ -115,7 +114,7 @@ def test_nothing_is_cut_off(tab, cluster, client, width, height):
 
 
 def test_a_phone_shows_the_value_without_scrolling(tab, client):
-    """The rows unfold on request, and fold again when one is chosen."""
+    """The Browse button shows the tree, and choosing a znode hides the tree again."""
     for name in ("first", "second"):
         client.create(f"/pocket/config/{name}", f"value of {name}".encode(), make_parents=True)
     tab.page.set_viewport_size({"width": 360, "height": 560})

@@ -22,7 +22,7 @@ GRANTS = {"operator": {"/app": "write"}, "viewer": {"/app": "read"}}
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """It has the user "admin", and a user for each role of GRANTS."""
+    """A server with the user "admin", and a user for each role of GRANTS."""
     node, http = ServedNode(1, tmp_path_factory.mktemp("recipes")), f"{HOST}:{free_port()}"
     secret = {"COORD_ZOOKEEPER_SUPER_DIGEST": digest_of("root:toor")}
     node.start(initial_members([node]), "--set", f"node.http={http}", environment=secret)
@@ -130,7 +130,9 @@ def wait_focus(page, name):
 
 @pytest.mark.parametrize("user", ["admin", "operator"])
 def test_a_dead_letter_is_requeued_by_keyboard(visit, root, user):
-    """Only the chosen letter reaches the consumer. Its value stays text, and the counts follow."""
+    """Only the selected dead letter is requeued. Its value is not rendered as HTML, and the counts
+    update live.
+    """
     queue = failed_queue(root, "/app/mail", b"<b>first", b"second")
     failed_queue(root, "/other/mail", b"")
     page = visit(user)
@@ -151,8 +153,8 @@ def test_a_dead_letter_is_requeued_by_keyboard(visit, root, user):
     row(page, "/app/mail").get_by_role("cell").nth(1).get_by_text("0").wait_for()
 
 
-def test_two_people_requeue_the_same_letters(visit, root):
-    """The second is told so, and each letter becomes one item."""
+def test_dead_letters_requeued_by_two_users_become_one_item_each(visit, root):
+    """The second user sees that they were already requeued."""
     queue = failed_queue(root, "/app/mail", b"a", b"b")
     pages = visit("admin"), visit("operator")
     for page in pages:
@@ -166,7 +168,6 @@ def test_two_people_requeue_the_same_letters(visit, root):
 
 
 def test_many_dead_letters_are_shown_in_pages(visit, root):
-    """The dialog holds one page at a time."""
     failed_queue(root, "/app/mail", b"")
     txn = root.transaction()
     for number in range(1, 130):
@@ -182,7 +183,7 @@ def test_many_dead_letters_are_shown_in_pages(visit, root):
 
 @pytest.mark.parametrize("user", ["admin", "operator"])
 def test_an_instance_is_drained_and_undrained(visit, root, user):
-    """A view loses it and gets it back. The focus follows its row, which moves to the top."""
+    """A client's service view reflects both actions. The focus stays on the row as it moves."""
     with instance(root, "a"), instance(root, "b"), root.service_view("web", root="/app") as view:
         page = visit(user)
         press(page, "Drain b")
@@ -203,7 +204,6 @@ def test_an_instance_is_drained_and_undrained(visit, root, user):
 
 
 def test_a_reader_is_offered_neither_drain_nor_requeue(visit, root):
-    """It still sees the instances and the dead letters."""
     failed_queue(root, "/app/mail", b"letter")
     with instance(root, "a"), instance(root, "b"):
         page = visit("viewer")
@@ -216,8 +216,7 @@ def test_a_reader_is_offered_neither_drain_nor_requeue(visit, root):
         assert page.get_by_role("checkbox").count() == 0
 
 
-def test_a_refused_visitor_is_offered_to_sign_in(visit, root):
-    """Afterwards the same button works."""
+def test_an_anonymous_user_whose_drain_is_refused_can_sign_in_and_retry(visit, root):
     with instance(root, "a", acl=[Acl(1, "world", "anyone")]):
         page = visit()
         press(page, "Drain a")
@@ -233,8 +232,7 @@ def test_a_refused_visitor_is_offered_to_sign_in(visit, root):
         page.get_by_role("button", name="Undrain a").wait_for()
 
 
-def test_the_drain_of_an_address_is_shown_and_undone(visit, root):
-    """On the row of an instance that has the address."""
+def test_a_drain_by_address_is_shown_on_the_matching_instance_and_can_be_undone(visit, root):
     with instance(root, "a") as service, root.service_view("web", root="/app") as view:
         name = f"@{service.instance.endpoint}"
         root.create(f"/app/web/.drain-{name}")
@@ -258,7 +256,7 @@ def test_semaphores_and_read_write_locks_update_live(visit, root):
             row(page, "/app/index").get_by_text("1 writer").wait_for()
 
 
-def test_the_filter_finds_what_is_beyond_the_first_rows(visit, root):
+def test_the_filter_also_finds_rows_beyond_the_first_200(visit, root):
     """It matches paths, tags and statuses, and keeps the focus while the results change."""
     many_locks(root, 320)
     with instance(root, "a", tags=["canary"]), instance(root, "b", healthy=False):
@@ -278,7 +276,6 @@ def test_the_filter_finds_what_is_beyond_the_first_rows(visit, root):
 
 
 def test_the_filter_matches_the_kind_of_a_shared_lock(visit, root):
-    """A row that said "semaphore" was hidden by that word."""
     with root.semaphore("/app/a", permits=2), root.read_write_lock("/app/b").read:
         page = visit("viewer")
         for text, shown, hidden in (("semaphore", "a", "b"), ("app read-write", "b", "a")):
@@ -287,8 +284,7 @@ def test_the_filter_matches_the_kind_of_a_shared_lock(visit, root):
             row(page, f"/app/{shown}").wait_for()
 
 
-def test_a_granted_znode_updates_live_for_a_confined_user(server, visit, root):
-    """Its value stayed as it was first read, because the user may not read its parent."""
+def test_a_znode_updates_live_for_a_user_who_cannot_read_its_parent(server, visit, root):
     page = visit("viewer")
     page.goto(f"{server.url}/#/tree/app")
     page.get_by_text("The value is empty.").wait_for()
@@ -299,8 +295,8 @@ def test_a_granted_znode_updates_live_for_a_confined_user(server, visit, root):
     page.get_by_role("treeitem", name="app, 6 B, 1 child").wait_for()
 
 
-def test_the_view_says_when_some_rows_are_not_live(visit, root):
-    """It follows no more paths than the feed accepts, and first those that pass the filter."""
+def test_the_view_shows_a_notice_when_only_the_first_200_rows_update_live(visit, root):
+    """The feed accepts a limited number of paths, and rows that match the filter take priority."""
     many_locks(root, 200)
     with instance(root, "a"):
         page = visit("operator")
@@ -315,7 +311,9 @@ def test_the_view_says_when_some_rows_are_not_live(visit, root):
 
 
 def test_a_failed_update_is_reported_and_tried_again(visit, root):
-    """The feed reports a change only once. A recipe that has become unreadable is dropped."""
+    """The feed reports a change only once, so the page must retry. A recipe that has become
+    unreadable is removed from the view.
+    """
     many_locks(root, 2)
     page = visit("viewer")
     page.route("**/v1/locks/app/000", lambda route: route.abort())
@@ -346,8 +344,7 @@ def test_a_scan_keeps_the_updates_that_arrive_meanwhile(visit, root):
         assert "new" in row(page, "/app/000").inner_text()
 
 
-def test_a_reset_waits_for_the_running_scan(visit, root):
-    """One more scan follows it, however many resets there were."""
+def test_several_feed_resets_during_a_scan_cause_one_more_scan_after_it(visit, root):
     many_locks(root, 1)
     page = visit("viewer")
     held = hold_back(page, "**/v1/locks?*")
@@ -367,8 +364,7 @@ def test_a_reset_waits_for_the_running_scan(visit, root):
     assert not held
 
 
-def test_a_lock_with_an_unreadable_holder_is_not_free(visit, root):
-    """It is shown as free once it is released."""
+def test_a_lock_with_an_unreadable_holder_is_not_shown_as_free_until_released(visit, root):
     with root.lock("/app/lock"):
         root.set_acl("/app/lock/holder", [Acl(31, "digest", digest_of("root:toor"))])
         row = visit("viewer").get_by_role("row").filter(has_text="/app/lock")

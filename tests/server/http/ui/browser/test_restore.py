@@ -1,4 +1,4 @@
-"""Undoing changes in the browser, as an administrator and as a confined user."""
+"""Undoing changes in the browser, as an administrator and as a user with limited grants."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def press(page, name):
 
 
 def sign_in(user):
-    """In the dialog that a restore opens first."""
+    """Sign in through the dialog that a restore opens first."""
     user.page.get_by_label("User").fill(user.login)
     user.page.get_by_label("Password").fill("pw")
     user.page.keyboard.press("Enter")
@@ -69,7 +69,7 @@ def sign_in(user):
 
 
 def confirm(user):
-    """The focus then moves to the restored znode."""
+    """Confirm the restore, and wait until the focus is on the restored znode."""
     press(user.page, "Restore")
     user.page.get_by_text("Restored /apps").wait_for()
     user.page.wait_for_function("() => document.activeElement.id === 'tab-panel'")
@@ -106,8 +106,8 @@ def test_a_recursive_delete_is_found_and_undone(server, user, tool):
     assert config(server, user) == CONFIG
 
 
-def test_a_delete_that_another_session_began_is_undone_whole(server, user):
-    """The dialog says that the last deletes are not all."""
+def test_a_restore_can_include_the_earlier_deletes_of_another_session(server, user):
+    """The dialog first warns that those znodes would stay deleted."""
     page = user.page
     with connect(server.hosts) as other:
         other.delete(f"{user.path}/db", recursive=True)
@@ -128,7 +128,7 @@ def test_a_delete_that_another_session_began_is_undone_whole(server, user):
 
 
 def test_the_past_tree_restores_all_deleted_children(server, user):
-    """Each was deleted by another session."""
+    """Each child was deleted by a different session."""
     page = user.page
     for below in ("/<b>flags", "/db/pool", "/db"):
         with connect(server.hosts) as other:
@@ -144,7 +144,7 @@ def test_the_past_tree_restores_all_deleted_children(server, user):
 
 
 def test_a_value_is_restored_unless_it_changes_meanwhile(server, user):
-    """The dialog then shows the new difference."""
+    """After a concurrent change, the dialog shows the new diff."""
     page, path = user.page, f"{user.path}/db"
     good = server.root.get(path).stat.mzxid
     server.root.set(path, b"host=test")
@@ -185,8 +185,7 @@ def test_a_repeated_request_is_not_blamed_on_another_client(server, user):
     assert config(server, user) == CONFIG
 
 
-def test_a_subtree_is_restored_from_the_middle_of_its_deletion(server, user):
-    """The dialog offers the revision before the first delete."""
+def test_a_restore_to_a_partly_deleted_state_offers_the_revision_before_the_deletes(server, user):
     page = user.page
     server.root.delete(f"{user.path}/db/pool")
     middle = server.root.sync()
@@ -231,7 +230,7 @@ def test_a_large_restore_warns_first_and_can_be_undone_if_it_stops(server, user)
 
 @pytest.mark.parametrize("user", ["confined"], indirect=True)
 def test_300_deletes_among_other_writes_are_listed_and_undone(server, user):
-    """Undo used to offer only the deletes after the last write, and to delete the new job."""
+    """The undo must include the deletes before the last write, and must keep the new job."""
     page, root = user.page, server.root
     names = [f"n{it}" for it in range(296)]
     with root.transaction() as txn:
@@ -267,7 +266,7 @@ def test_300_deletes_among_other_writes_are_listed_and_undone(server, user):
 
 
 def test_a_subtree_is_copied(server, user):
-    """A bad path can be corrected."""
+    """An invalid path can be corrected in the dialog."""
     page = user.page
     page.goto(f"http://{server.http}/#/tree{user.path}")
     press(page, "Sign in to change")

@@ -8,8 +8,8 @@ from tests.server.http.ui.browser.conftest import PATIENCE_MS
 from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 
 
-def test_a_user_sees_its_part_of_the_tree_until_it_is_deleted(chromium, tmp_path):
-    """Before and after that, the page shows only the request to sign in."""
+def test_a_user_sees_only_the_granted_subtree_until_the_account_is_deleted(chromium, tmp_path):
+    """Before sign-in and after the deletion, the page shows only "Sign in required"."""
     node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
     settings = ("--set", "auth.required=true", "--set", f"node.http={http}")
     secret = {"COORD_ZOOKEEPER_SUPER_DIGEST": digest_of("root:toor")}

@@ -80,8 +80,8 @@ def links(page):
     return page.get_by_role("tabpanel").get_by_role("link").all_inner_texts()
 
 
-def test_search_finds_what_the_user_may_read(page, user):
-    """An excerpt is text, a match leads to its value, and the results survive the visit."""
+def test_search_finds_only_znodes_that_the_user_may_read(page, user):
+    """Excerpts are not rendered as HTML, and Back returns from a match to the results."""
     page.goto("/#/tree/?tab=search")
     find(page, "db1")
     assert ("left out" in status(page, r"^\d match")) == (user == "ann")
@@ -100,7 +100,7 @@ def test_search_finds_what_the_user_may_read(page, user):
 
 
 def test_search_stays_below_the_selected_znode(page):
-    """A missing znode is reported."""
+    """If that znode does not exist, the search shows an error."""
     page.goto("/#/tree/app/big?tab=search")
     find(page, "db1")
     assert status(page, "^1 match") == "1 match in 3 znodes."
@@ -128,8 +128,8 @@ def test_a_search_can_be_stopped_and_continued(page):
     assert page.evaluate("document.activeElement.role") == "status"
 
 
-def test_sizes_are_ranked_and_lead_downwards(page, user):
-    """Each figure ranks another subtree first, including a deleted one."""
+def test_the_size_tab_ranks_subtrees_and_links_to_them(page, user):
+    """Each ranking puts a different subtree first; by history, it is a deleted one."""
     page.goto("/#/tree/?tab=size")
     assert ("left out" in status(page, "of history\\.")) == (user == "ann")
     assert ("other" in links(page)) == (user == "boss")
@@ -148,8 +148,7 @@ def test_sizes_are_ranked_and_lead_downwards(page, user):
     status(page, f"in {MANY + 1} znodes, and")
 
 
-def test_a_past_revision_is_not_mistaken_for_now(page):
-    """The tabs link to the current tree instead."""
+def test_at_a_past_revision_the_size_tab_links_to_the_current_tree(page):
     page.goto("/#/tree/app/big?tab=size&at=20")
     page.get_by_role("link", name="Go to the current tree").press("Enter")
     status(page, "in 3 znodes, and")

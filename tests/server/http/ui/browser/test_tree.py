@@ -17,8 +17,9 @@ if TYPE_CHECKING:
     from tests.server.http.ui.browser.conftest import Tab
 
 
-def test_changes_appear_as_they_happen(tab: Tab, client: SyncClient) -> None:
-    """Created, changed and deleted nodes, in the rows and in the node that is shown."""
+def test_creates_updates_and_deletes_appear_live_in_the_tree_and_the_value_pane(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/live")
     client.create("/live/a", b"first")
     page = tab.open("#/tree/live/a")
@@ -39,8 +40,9 @@ def test_changes_appear_as_they_happen(tab: Tab, client: SyncClient) -> None:
     row(page, "a").wait_for(state="detached")
 
 
-def test_search(tab: Tab, client: SyncClient) -> None:
-    """Words find nodes wherever they are; Enter goes to the first; a path goes there at once."""
+def test_the_search_box_finds_znodes_by_name_or_path_and_enter_opens_them(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/search")
     client.create("/search/needle-one", b"1")
     client.create("/search/Needle-two", b"2")
@@ -68,8 +70,8 @@ PRESS_FOR_SEARCH: Final = """() => {
 }"""
 
 
-def test_no_letter_is_lost_on_the_way_to_the_search(tab: Tab) -> None:
-    """The key for it moves the focus before the next key can arrive, in every view."""
+def test_ctrl_k_focuses_the_search_box_synchronously(tab: Tab) -> None:
+    """Otherwise the first characters that the user types would be lost."""
     assert tab.open("#/tree/").evaluate(PRESS_FOR_SEARCH) == "search"
     page = tab.open("#/cluster")
     assert page.evaluate(PRESS_FOR_SEARCH) == "search"
@@ -91,8 +93,9 @@ NAMES: Final = (
 )
 
 
-def test_names_are_text(tab: Tab, client: SyncClient) -> None:
-    """Whatever a name holds, it is shown, linked, and never becomes markup."""
+def test_names_with_special_characters_are_shown_as_text_not_as_html(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/names")
     for name in NAMES:
         client.create(f"/names/{name}", name.encode())
@@ -108,8 +111,10 @@ def test_names_are_text(tab: Tab, client: SyncClient) -> None:
     assert page.locator("#main img, .tree b, .crumbs b").count() == 0
 
 
-def test_the_browser_itself_refuses_markup(tab: Tab, client: SyncClient) -> None:
-    """Whatever a later version of the page may try."""
+def test_the_content_security_policy_blocks_writing_html_or_scripts_from_strings(
+    tab: Tab, client: SyncClient
+) -> None:
+    """This protects against mistakes in later versions of the page."""
     assert client.session_id
     page = tab.open()
     for attempt in (
@@ -126,12 +131,11 @@ def test_the_browser_itself_refuses_markup(tab: Tab, client: SyncClient) -> None
 
 
 def quoted(name: str) -> str:
-    """As encodeURIComponent has it."""
+    """Like encodeURIComponent."""
     return quote(name, safe="")
 
 
-def test_everything_is_within_reach_of_the_keyboard(tab: Tab, client: SyncClient) -> None:
-    """From the top of the page to a value, without a mouse; the focus is always somewhere."""
+def test_the_tree_and_the_tabs_can_be_navigated_by_keyboard(tab: Tab, client: SyncClient) -> None:
     client.create("/keys")
     client.create("/keys/one", b"the value of one")
     client.create("/keys/two", b"the value of two")
@@ -166,8 +170,10 @@ def test_everything_is_within_reach_of_the_keyboard(tab: Tab, client: SyncClient
     page.get_by_text("Value changed").wait_for()
 
 
-def test_a_key_that_overtakes_the_navigation_is_not_undone(tab: Tab, client: SyncClient) -> None:
-    """A busy browser handles input first. The late navigation then moved the cursor back."""
+def test_a_late_navigation_does_not_undo_later_arrow_key_presses(
+    tab: Tab, client: SyncClient
+) -> None:
+    """A busy browser handles key presses before a pending URL change."""
     for name in ("", "/a", "/b", "/c"):
         client.create(f"/race{name}")
     page = tab.open("#/tree/race/a")
@@ -205,8 +211,7 @@ def focused(page: Page) -> str:
 
 
 def active(page: Page, name: str) -> None:
-    """Wait until a row is the one that assistive technology is told of. It is selected a moment
-    later, when the page has gone there."""
+    """Wait until this row is the tree's ``aria-activedescendant`` and is selected."""
     page.wait_for_function(
         "name => { const tree = document.querySelector('[role=tree]');"
         " const row = document.getElementById(tree.getAttribute('aria-activedescendant'));"
@@ -217,8 +222,9 @@ def active(page: Page, name: str) -> None:
 
 
 @pytest.mark.parametrize("route", ["#/tree/", "#/services", "#/sessions", "#/cluster"])
-def test_whatever_can_be_focused_has_a_name(tab: Tab, client: SyncClient, route: str) -> None:
-    """A screen reader has words for every control."""
+def test_every_focusable_element_has_an_accessible_name(
+    tab: Tab, client: SyncClient, route: str
+) -> None:
     assert client.session_id
     page = tab.open(route)
     page.wait_for_function("() => !document.querySelector('#main [aria-busy=true]')")
@@ -235,8 +241,9 @@ def test_whatever_can_be_focused_has_a_name(tab: Tab, client: SyncClient, route:
     assert not nameless
 
 
-def test_dark_and_light(tab: Tab, client: SyncClient) -> None:
-    """As the system says, or as was chosen, also after a reload; text stands out in both."""
+def test_the_theme_follows_the_system_or_the_saved_choice_with_high_contrast(
+    tab: Tab, client: SyncClient
+) -> None:
     assert client.session_id
     page = tab.open()
     page.emulate_media(color_scheme="dark")
@@ -256,12 +263,12 @@ def test_dark_and_light(tab: Tab, client: SyncClient) -> None:
 
 
 def background(page: Page) -> str:
-    """Of the page."""
+    """The page's background colour."""
     return str(page.evaluate("() => getComputedStyle(document.body).backgroundColor"))
 
 
 def contrast(page: Page) -> float:
-    """Between text and background, as WCAG counts it."""
+    """The WCAG contrast ratio of text and background."""
     return float(
         page.evaluate(
             """() => {
@@ -279,8 +286,9 @@ def contrast(page: Page) -> float:
     )
 
 
-def test_motion_can_be_done_without(tab: Tab, client: SyncClient) -> None:
-    """Who asks for less motion gets none."""
+def test_prefers_reduced_motion_sets_the_animation_duration_to_zero(
+    tab: Tab, client: SyncClient
+) -> None:
     assert client.session_id
     page = tab.open()
     page.emulate_media(reduced_motion="reduce")

@@ -1,6 +1,4 @@
-"""A node that goes, a leader that changes, answers that are refusals: the page says so, goes on
-showing what it knows, and comes back by itself.
-"""
+"""The page reports server failures, leader changes and errors, keeps its data, and recovers."""
 
 from __future__ import annotations
 
@@ -17,8 +15,10 @@ if TYPE_CHECKING:
     from tests.server.http.ui.browser.conftest import OpenTab, PageCluster, Tab
 
 
-def test_a_lost_node(new_tab: OpenTab, cluster: PageCluster, client: SyncClient) -> None:
-    """It is said, the way to the others is shown; what was missed is there after it returns."""
+def test_the_page_reports_an_unreachable_server_and_catches_up_after_its_restart(
+    new_tab: OpenTab, cluster: PageCluster, client: SyncClient
+) -> None:
+    """Meanwhile the page keeps its data and links to the other servers."""
     client.create("/lost", b"before")
     node = 3
     page = new_tab(errors_allowed=True).open("#/tree/lost", node=node)
@@ -40,8 +40,9 @@ def test_a_lost_node(new_tab: OpenTab, cluster: PageCluster, client: SyncClient)
     assert page.get_by_text("has been unreachable since").count() == 0
 
 
-def test_the_leader_goes(new_tab: OpenTab, cluster: PageCluster, client: SyncClient) -> None:
-    """A follower's page tells who leads now; changes go on being live under the new leader."""
+def test_after_a_leader_failure_the_page_names_the_new_leader_and_stays_live(
+    new_tab: OpenTab, cluster: PageCluster, client: SyncClient
+) -> None:
     client.create("/elected", b"0")
     tab = new_tab()
     page = tab.open("#/tree/elected")
@@ -61,8 +62,9 @@ def test_the_leader_goes(new_tab: OpenTab, cluster: PageCluster, client: SyncCli
     page.get_by_text(f"Server {leader} cannot be reached").wait_for(state="detached")
 
 
-def test_no_quorum(new_tab: OpenTab, cluster: PageCluster, client: SyncClient) -> None:
-    """No leader: the page says why, and what this node knows can still be read."""
+def test_without_a_quorum_the_page_shows_the_reason_and_still_reads_local_data(
+    new_tab: OpenTab, cluster: PageCluster, client: SyncClient
+) -> None:
     client.create("/alone", b"")
     client.create("/alone/known", b"from this node's own tree")
     page = new_tab(errors_allowed=True).open("#/tree/alone")
@@ -78,8 +80,9 @@ def test_no_quorum(new_tab: OpenTab, cluster: PageCluster, client: SyncClient) -
     page.locator("#topbar").get_by_text("live", exact=True).wait_for()
 
 
-def test_refusals_are_shown_and_can_be_tried_again(new_tab: OpenTab, client: SyncClient) -> None:
-    """503 in the node and in the list; each has its own button."""
+def test_a_503_is_shown_in_the_tree_and_the_value_pane_and_can_be_retried(
+    new_tab: OpenTab, client: SyncClient
+) -> None:
     client.create("/busy", b"")
     client.create("/busy/child", b"at last")
     tab = new_tab(errors_allowed=True)
@@ -102,8 +105,9 @@ def test_refusals_are_shown_and_can_be_tried_again(new_tab: OpenTab, client: Syn
     page.get_by_text("at last").wait_for()
 
 
-def test_what_happens_before_the_stream_opens_is_not_missed(tab: Tab, client: SyncClient) -> None:
-    """What was read before is read again if anything has changed since."""
+def test_changes_between_the_first_read_and_opening_the_feed_are_shown(
+    tab: Tab, client: SyncClient
+) -> None:
     client.create("/early", b"old")
     held: list[Route] = []
     is_held = True
@@ -127,8 +131,10 @@ def test_what_happens_before_the_stream_opens_is_not_missed(tab: Tab, client: Sy
     page.get_by_role("treeitem", name=re.compile(r"^early, \d+ B, 1 child")).wait_for()
 
 
-def test_a_hidden_tab_holds_no_stream(new_tab: OpenTab, client: SyncClient) -> None:
-    """A browser has few connections to a node; what happened meanwhile is there afterwards."""
+def test_a_hidden_tab_shows_missed_changes_when_it_becomes_visible(
+    new_tab: OpenTab, client: SyncClient
+) -> None:
+    """A hidden tab closes its stream, because a browser allows few connections to one server."""
     client.create("/hidden", b"seen")
     page = new_tab().open("#/tree/hidden")
     page.get_by_text("seen").wait_for()

@@ -1,4 +1,4 @@
-"""Values and names are made readable, and nothing is cut or hidden without saying so."""
+"""Values and names are shown readably, with a notice if anything is truncated or hidden."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ def tokens(value):
     return json.loads(content(value), object_pairs_hook=tuple, parse_int=str, parse_float=str)
 
 
-def test_what_a_comparison_says_is_true(tab):
-    """Checked for every pair of values that some form could confuse."""
+def test_a_diff_shows_changes_exactly_if_the_bytes_differ_and_its_notes_are_true(tab):
+    """The values are chosen to look alike when they are decoded or formatted."""
     found = tab.open().evaluate(COMPARE_ALL, [list(value) for value in LOOKALIKES])
     claims = {"only in its formatting": tokens, "The content is the same": content}
     for (a, b), (has_changes, text) in zip(product(LOOKALIKES, repeat=2), found, strict=True):
@@ -57,8 +57,8 @@ def test_what_a_comparison_says_is_true(tab):
     assert all(any(claim in text for _, text in found) for claim in claims)
 
 
-def test_long_and_invisible_content_is_shown_or_announced(tab, client):
-    """A change far into a binary value used to be reported as no difference."""
+def test_long_values_are_truncated_with_a_notice_and_invisible_characters_are_marked(tab, client):
+    """A diff must also find a change at the end of a long binary value."""
     start = b"\xff" * 40_000
     client.create("/whole", start + b"prod")
     client.set("/whole", start + b"test")
@@ -77,7 +77,9 @@ def test_long_and_invisible_content_is_shown_or_announced(tab, client):
 
 
 def test_a_gzip_value_is_read_and_edited_unpacked(tab, client):
-    """Saving without a change keeps the stored bytes, and a part is never offered for editing."""
+    """Saving without a change keeps the stored bytes, and a partly unpacked value is
+    never edited.
+    """
     text = b"host=db7\r\nport=1\r\n"
     client.create("/gzip", stored := gzip.compress(text))
     page = tab.open("#/tree/gzip")
@@ -113,8 +115,8 @@ def test_a_gzip_value_is_read_and_edited_unpacked(tab, client):
     page.get_by_text("1 gzip value was too large").wait_for()
 
 
-def test_a_dubbo_provider_is_readable_and_can_be_found(tab, client):
-    """The real name stays in sight."""
+def test_a_percent_encoded_dubbo_name_is_shown_decoded_and_can_be_searched(tab, client):
+    """The stored name is shown too."""
     url = "dubbo://10.0.0.7:20880/com.example.Orders?application=订单&methods=get,put&side=provider"
     name = quote(url, safe="")
     client.create(f"/dubbo/com.example.Orders/providers/{name}", make_parents=True)
@@ -129,8 +131,8 @@ def test_a_dubbo_provider_is_readable_and_can_be_found(tab, client):
             place.get_by_text(text, exact=True).wait_for()
 
 
-def test_writes_of_one_transaction_are_told_apart(tab):
-    """They share a revision, and the newest used to be compared with itself."""
+def test_history_shows_the_diff_between_two_writes_of_one_transaction(tab):
+    """Both writes have the same revision, so the revision alone cannot identify them."""
     writes = [{"op": op, "path": "/twice", "value": op} for op in ("create", "set")]
     url = tab.cluster.url(1, "v1/transactions")
     assert tab.page.request.post(url, data={"operations": writes}).ok

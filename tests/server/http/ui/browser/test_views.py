@@ -1,4 +1,4 @@
-"""Sessions, services and locks, the cluster: what is shown is so, and stays so."""
+"""The Sessions, Services and Cluster views show correct data and keep it current."""
 
 from __future__ import annotations
 
@@ -43,8 +43,9 @@ def panel(page: Page, name: str) -> Locator:
     return page.locator(".panel").filter(has=page.get_by_role("heading", name=name, exact=True))
 
 
-def test_a_session_and_its_end(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:
-    """What it owns while it is open; how it ended, and what went with it."""
+def test_a_session_view_shows_ephemerals_and_watches_and_then_why_it_ended(
+    tab: Tab, cluster: PageCluster, client: SyncClient
+) -> None:
     client.create("/owned")
     page = tab.open("#/sessions")
     with (
@@ -63,10 +64,9 @@ def test_a_session_and_its_end(tab: Tab, cluster: PageCluster, client: SyncClien
     panel(page, "Deleted ephemeral znodes").get_by_role("link", name="/owned/lease").wait_for()
 
 
-def test_a_list_stays_where_it_was_scrolled_to(
+def test_the_session_list_keeps_its_scroll_position_when_it_refreshes(
     tab: Tab, cluster: PageCluster, client: SyncClient
 ) -> None:
-    """It is asked for again every few seconds, while somebody reads it."""
     assert client.session_id
     for number in range(12):
         ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client=f"reader-{number}")
@@ -77,13 +77,14 @@ def test_a_list_stays_where_it_was_scrolled_to(
     panel(page, "Open").get_by_text("reader-11").wait_for(state="attached")
     page.evaluate(f"{listed}.scrollTo(0, 40)")
     ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client="late reader")
-    # Two, if the wish to open it went to the leader again: nobody has the other, and it expires.
+    # There can be two such sessions if the request was resent to the leader. The extra one expires.
     panel(page, "Open").get_by_text("late reader").first.wait_for(state="attached")
     assert page.evaluate(f"{listed}.scrollTop") == 40
 
 
-def test_why_a_session_expired(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:
-    """Its silence, its timeout, and who decided."""
+def test_an_expired_session_shows_its_last_contact_timeout_and_deciding_leader(
+    tab: Tab, cluster: PageCluster, client: SyncClient
+) -> None:
     assert client.session_id
     opened = ask(cluster, "POST", "/v1/sessions", timeout_ms=1_000, client="silent")
     page = tab.open(f"#/sessions/{opened['session']}")
@@ -94,8 +95,9 @@ def test_why_a_session_expired(tab: Tab, cluster: PageCluster, client: SyncClien
     panel(page, "Recently ended").get_by_role("row").filter(has_text="silent").first.wait_for()
 
 
-def test_locks_elections_and_services(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:
-    """Who holds and who waits, in order; what changes is news without looking again."""
+def test_the_services_view_shows_holders_waiters_leaders_and_members_live(
+    tab: Tab, cluster: PageCluster, client: SyncClient
+) -> None:
     client.create("/recipes")
     handles = [
         ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client=f"host-{number}")["handle"]
@@ -121,8 +123,9 @@ def test_locks_elections_and_services(tab: Tab, cluster: PageCluster, client: Sy
     locks.locator("td").nth(1).get_by_text("host-1").wait_for()
 
 
-def test_service_health(tab: Tab, client: SyncClient) -> None:
-    """Health, drains and the last failed check update live, and a failure's text stays text."""
+def test_service_health_drains_and_failure_messages_update_live(
+    tab: Tab, client: SyncClient
+) -> None:
     group = client.group("/health/api")
     records = [Instance(service="api", address="10.0.0.1", port=port) for port in range(1, 15)]
     *_, last = [group.join(f"api-{each.port:02}", each.encode()) for each in records]
@@ -142,8 +145,9 @@ def test_service_health(tab: Tab, client: SyncClient) -> None:
     services.get_by_text("13 of 14 healthy").wait_for()
 
 
-def test_the_cluster(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:
-    """How it stands, node by node, and how it performs."""
+def test_the_cluster_view_shows_leader_members_readiness_and_load(
+    tab: Tab, cluster: PageCluster, client: SyncClient
+) -> None:
     client.put("/busy-node", b"1")
     page = tab.open("#/cluster")
     page.get_by_role(
@@ -161,7 +165,6 @@ def test_the_cluster(tab: Tab, cluster: PageCluster, client: SyncClient) -> None
 
 
 def test_a_leader_that_cannot_commit_is_not_shown_as_serving(tab, cluster):
-    """The heading looked only at whether there was a leader."""
     page = tab.open("#/cluster")
     page.get_by_role("heading", name="Serving, led by").wait_for()
     told = ask(cluster, "GET", "/v1/cluster")
@@ -173,10 +176,9 @@ def test_a_leader_that_cannot_commit_is_not_shown_as_serving(tab, cluster):
     assert page.get_by_text("survives 1 further failure").count() == 0
 
 
-def test_who_led_before_a_restart_of_all_nodes(
+def test_the_leader_history_survives_a_restart_of_all_servers(
     tab: Tab, cluster: PageCluster, client: SyncClient
 ) -> None:
-    """Nobody is left who saw it, and it is told all the same."""
     assert client.session_id
     told = ask(cluster, "GET", "/v1/cluster")
     led, term = told["leader"], told["term"]
@@ -191,10 +193,9 @@ def test_who_led_before_a_restart_of_all_nodes(
     assert f"term {term} " not in leaders.first.inner_text()
 
 
-def test_what_a_change_of_membership_would_do(
+def test_a_membership_preview_shows_the_fault_tolerance_before_and_after(
     tab: Tab, cluster: PageCluster, client: SyncClient
 ) -> None:
-    """Before and after, in failures that are survived; nothing is changed."""
     assert client.session_id
     page = tab.open("#/cluster")
     change = panel(page, "Membership change preview")
@@ -250,8 +251,10 @@ def test_sessions_are_filtered_on_all_pages(tab: Tab, client: SyncClient) -> Non
     page.get_by_text("No open session matches.").wait_for()
 
 
-def test_an_older_server_answers_during_an_upgrade(tab: Tab, client: SyncClient) -> None:
-    """Its pulse does not name the cluster, and its preview does not say what becomes more open."""
+def test_copy_is_disabled_with_a_notice_if_the_server_is_an_older_release(
+    tab: Tab, client: SyncClient
+) -> None:
+    """During an upgrade, an older server omits the cluster's name and a preview's ``exposures``."""
     client.create("/upgrading")
     tab.page.add_init_script("""
       const parse = JSON.parse;

@@ -1,4 +1,7 @@
-"""Directories with very many children. Last: other views have to look through the whole tree."""
+"""Znodes with very many children.
+
+These tests run last, because other views scan the whole tree.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +27,9 @@ def fill(client: SyncClient, parent: str, count: int) -> None:
                 txn.create(f"{parent}/n-{number:06d}", b"")
 
 
-def test_a_hundred_thousand_children(tab: Tab, client: SyncClient) -> None:
-    """Few rows are ever drawn; the last is one key away; a change at the end is live."""
+def test_with_100000_children_few_rows_are_rendered_and_the_last_updates_live(
+    tab: Tab, client: SyncClient
+) -> None:
     fill(client, "/many", MANY)
     page = tab.open("#/tree/many")
     row(page, "many").get_by_text("100,000").wait_for()
@@ -44,8 +48,10 @@ def test_a_hundred_thousand_children(tab: Tab, client: SyncClient) -> None:
     row(page, f"n-{MANY - 1:06d}").get_by_text("4 B").wait_for()
 
 
-def test_more_changes_than_can_be_told(tab: Tab, client: SyncClient) -> None:
-    """The rows in sight are read again, whether the page was there or looked away meanwhile."""
+def test_visible_rows_are_reloaded_after_more_changes_than_the_feed_can_list(
+    tab: Tab, client: SyncClient
+) -> None:
+    """This also holds if the tab was hidden during the changes."""
     fill(client, "/flood", 900)
     page = tab.open("#/tree/flood/n-000003")
     row(page, "n-000003").wait_for()
@@ -63,14 +69,15 @@ def test_more_changes_than_can_be_told(tab: Tab, client: SyncClient) -> None:
 
 
 def flood(client: SyncClient, value: bytes) -> None:
-    """Change all of them at once."""
+    """Change all children of /flood in one transaction."""
     with client.transaction() as txn:
         for number in range(900):
             txn.set(f"/flood/n-{number:06d}", value)
 
 
-def test_a_path_among_many_is_found(tab: Tab, client: SyncClient) -> None:
-    """By its address: the rows before it are read, and it is shown among them."""
+def test_opening_the_url_of_one_of_many_children_selects_its_row(
+    tab: Tab, client: SyncClient
+) -> None:
     fill(client, "/found", 2_500)
     page = tab.open("#/tree/found/n-002222")
     row(page, "n-002222").wait_for()
