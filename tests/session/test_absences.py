@@ -1,4 +1,7 @@
-"""The members keep changes of leader from restarting its timeout for ever."""
+"""Members report silent sessions as absent, so that leader changes cannot keep them open.
+
+Each new leader restarts all timeouts, but can expire a session that all members report as absent.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,9 @@ def running(table):
 
 @pytest.mark.parametrize("is_attached_here", [True, False])
 @pytest.mark.parametrize("timeout_ms", [TIMEOUT_MS, SESSION_TIMEOUT_MS_CEILING])
-def test_a_session_is_absent_after_two_timeouts_until_it_is_heard(timeout_ms, is_attached_here):
+def test_a_session_is_reported_absent_after_two_timeouts_until_its_next_heartbeat(
+    timeout_ms, is_attached_here
+):
     absences = running({7: (1, timeout_ms)})
     if is_attached_here:
         absences.attached(7, 1, timeout_ms)
@@ -36,7 +41,7 @@ def test_a_session_is_absent_after_two_timeouts_until_it_is_heard(timeout_ms, is
         assert absences.report([], MEMBERS) == absences.report([(8, 0)], MEMBERS) == [[7, 1]]
 
 
-def test_a_session_that_has_moved_or_ended_is_not_absent():
+def test_a_session_that_reattached_elsewhere_or_ended_is_not_reported_absent():
     absences = running({7: (2, TIMEOUT_MS), 9: (1, TIMEOUT_MS)})
     for session in (7, 8, 9):
         absences.attached(session, 1, TIMEOUT_MS)
@@ -44,7 +49,7 @@ def test_a_session_that_has_moved_or_ended_is_not_absent():
     assert absences.report([], MEMBERS) == [[9, 1]]
 
 
-def test_a_lagging_server_does_not_go_by_an_older_and_shorter_timeout():
+def test_a_lagging_server_does_not_report_an_absence_by_an_outdated_shorter_timeout():
     absences = running(table := {7: (1, TIMEOUT_MS)})
     absences.suspects = [[7, 2]]
     assert absences.report([], MEMBERS) == absences.report([(7, 0)], MEMBERS) == []
@@ -55,7 +60,7 @@ def test_a_lagging_server_does_not_go_by_an_older_and_shorter_timeout():
     assert absences.report([], MEMBERS) == [[7, 2]]
 
 
-def test_nothing_is_absent_soon_after_a_start_or_a_removal():
+def test_no_absence_is_reported_for_one_timeout_after_startup_or_a_member_removal():
     absences = Absences(GRACE_MS, {7: (1, TIMEOUT_MS)}.get)
     absences.suspects = [[7, 1]]
     for members in (MEMBERS, MEMBERS[:-1]):
@@ -75,7 +80,9 @@ def test_nothing_is_absent_soon_after_a_start_or_a_removal():
         pytest.param(MEMBERS, 2, [(7, 500)], TIMEOUT_MS + GRACE_MS, id="heard"),
     ],
 )
-def test_a_new_leader_needs_the_reports_of_all_members(servers, generation, heard, expired_ms):
+def test_a_new_leader_expires_a_session_early_only_if_all_members_report_it_absent(
+    servers, generation, heard, expired_ms
+):
     policy, table = ExpiryPolicy(leader=1), {7: (2, TIMEOUT_MS)}
     policy.activate(table, table.get, 0)
     policy.record_heartbeats(heard, 0, server=3)

@@ -27,8 +27,8 @@ def run(policy: ExpiryPolicy, start_ms: int, stop_ms: int) -> list[tuple[int, in
     ]
 
 
-def test_nothing_counts_before_the_leader_is_ready() -> None:
-    """Until it has applied its own term's first entry a node acknowledges and ends nothing."""
+def test_an_inactive_policy_accepts_no_heartbeats_and_expires_no_sessions() -> None:
+    """A new leader activates the policy only after it has applied the first entry of its term."""
     policy = ExpiryPolicy(leader=1)
     policy.opened(7, 1, 1_000, 0)
     assert policy.record_heartbeats([(7, 0)], 10) is None
@@ -36,8 +36,7 @@ def test_nothing_counts_before_the_leader_is_ready() -> None:
     assert not policy.is_active
 
 
-def test_only_a_leader_knows_deadlines() -> None:
-    """Whoever else believed to know would be guessing."""
+def test_deadlines_returns_none_after_the_policy_is_deactivated() -> None:
     policy = active(50_000)
     deadlines = policy.deadlines()
     assert deadlines is not None
@@ -47,15 +46,14 @@ def test_only_a_leader_knows_deadlines() -> None:
     assert policy.deadlines() is None
 
 
-def test_a_new_leader_gives_the_whole_timeout_again() -> None:
-    """Deadlines start when the leader becomes ready, however long a session was silent before."""
+def test_a_new_leader_restarts_the_full_timeout_of_a_session() -> None:
     policy = active(50_000)
     due_ms = 50_000 + TIMEOUT_MS + GRACE_MS
     assert run(policy, 50_000, due_ms + 500) == [(due_ms, 7)]
 
 
-def test_the_end_names_generation_and_reason() -> None:
-    """A proposal carries what makes it void and what the post-mortem says."""
+def test_an_expiry_carries_the_session_generation_and_the_reason() -> None:
+    """The generation makes the expiry void if the session reattaches first."""
     policy = ExpiryPolicy(leader=3)
     policy.activate([7], {7: (4, 1_000)}.get, 0)
     policy.record_heartbeats([(7, 100)], 300)
@@ -71,8 +69,8 @@ def test_the_end_names_generation_and_reason() -> None:
     }
 
 
-def test_contact_is_dated_when_it_was_heard() -> None:
-    """A batch's time on its way does not lengthen a session's life."""
+def test_the_timeout_counts_from_when_the_gateway_received_the_heartbeat() -> None:
+    """The time that a heartbeat waits for its batch does not extend the session."""
     policy = active()
     run(policy, 0, 4_900)
     assert policy.record_heartbeats([(7, 1_000)], 5_000) == []
@@ -80,16 +78,15 @@ def test_contact_is_dated_when_it_was_heard() -> None:
     assert run(policy, 5_000, due_ms + 500) == [(due_ms, 7)]
 
 
-def test_contact_from_the_future_is_contact_now() -> None:
-    """A negative age, which no honest gateway sends, does not lengthen a life either."""
+def test_a_heartbeat_with_a_negative_age_counts_as_received_now() -> None:
     policy = active()
     policy.record_heartbeats([(7, -60_000)], 100)
     due_ms = 100 + TIMEOUT_MS + GRACE_MS
     assert run(policy, 100, due_ms) == [(due_ms, 7)]
 
 
-def test_an_ending_session_is_refused() -> None:
-    """From the proposal until the log decides, nobody is told that the session lives."""
+def test_heartbeats_are_refused_once_the_sessions_expiry_is_proposed() -> None:
+    """The expiry may commit at any time, so the session must not be confirmed as alive."""
     policy = active(0, 7, 8)
     run(policy, 0, TIMEOUT_MS)
     policy.record_heartbeats([(8, 0)], TIMEOUT_MS)
@@ -101,8 +98,7 @@ def test_an_ending_session_is_refused() -> None:
     assert policy.record_heartbeats([(7, 0), (8, 0)], due_ms + 1_010) == [7]
 
 
-def test_an_attach_voids_the_proposed_end() -> None:
-    """When the session's generation has moved, the proposal is void and contact counts again."""
+def test_a_reattach_cancels_a_proposed_expiry_and_heartbeats_count_again() -> None:
     policy = active()
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
@@ -112,8 +108,7 @@ def test_an_attach_voids_the_proposed_end() -> None:
     assert run(policy, due_ms + 60, again_ms) == [(again_ms, 7)]
 
 
-def test_a_repeated_attach_does_not() -> None:
-    """An attach that had no effect (same generation) leaves the proposal standing."""
+def test_an_attach_with_the_same_generation_does_not_cancel_a_proposed_expiry() -> None:
     policy = active()
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
@@ -121,8 +116,8 @@ def test_a_repeated_attach_does_not() -> None:
     assert policy.record_heartbeats([(7, 0)], due_ms + 60) == [7]
 
 
-def test_a_withdrawn_proposal_comes_again() -> None:
-    """A proposal that certainly did not enter the log is made again at the next check."""
+def test_a_withdrawn_expiry_is_proposed_again_at_the_next_check() -> None:
+    """An expiry is withdrawn if it certainly did not enter the log."""
     policy = active()
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
@@ -131,8 +126,7 @@ def test_a_withdrawn_proposal_comes_again() -> None:
     assert [expiry.session for expiry in policy.check(due_ms + 100)] == [7]
 
 
-def test_contact_saves_a_session_whose_proposal_was_withdrawn() -> None:
-    """Contact after the withdrawal counts as any other."""
+def test_a_heartbeat_renews_a_session_whose_expiry_was_withdrawn() -> None:
     policy = active()
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
@@ -141,8 +135,7 @@ def test_contact_saves_a_session_whose_proposal_was_withdrawn() -> None:
     assert policy.check(due_ms + 100) == []
 
 
-def test_a_deposed_leader_forgets() -> None:
-    """Deposed, a node proposes nothing; leading again, it starts everybody afresh."""
+def test_a_deposed_leader_expires_nothing_and_restarts_timeouts_if_reelected() -> None:
     policy = active()
     run(policy, 0, TIMEOUT_MS)
     policy.deactivate()
@@ -154,13 +147,12 @@ def test_a_deposed_leader_forgets() -> None:
     assert run(policy, start_ms, due_ms) == [(due_ms, 7)]
 
 
-def test_unknown_sessions_are_refused() -> None:
-    """A session the leader does not know is not confirmed: it may have ended."""
+def test_heartbeats_of_unknown_sessions_are_refused() -> None:
+    """An unknown session may have ended."""
     assert active().record_heartbeats([(99, 0), (7, 0)], 10) == [99]
 
 
-def test_a_pause_is_nobodys_silence() -> None:
-    """A leader that did not run moves every deadline by the gap, and says so in the reason."""
+def test_a_leader_pause_postpones_deadlines_and_is_recorded_in_the_expiry_reason() -> None:
     policy = active()
     run(policy, 0, 1_000)
     gap_ms = 30_000
@@ -173,8 +165,8 @@ def test_a_pause_is_nobodys_silence() -> None:
 
 
 @pytest.mark.parametrize("noticed_by", ["heartbeat", "opened"])
-def test_a_pause_is_noticed_by_any_call(noticed_by: str) -> None:
-    """Whatever comes first on waking shifts the deadlines before anything is decided."""
+def test_a_leader_pause_is_also_detected_by_a_heartbeat_or_a_new_session(noticed_by: str) -> None:
+    """The first call after the pause must postpone the deadlines before any session is expired."""
     policy = active(0, 7, 8)
     policy.check(100)
     if noticed_by == "heartbeat":
@@ -185,8 +177,7 @@ def test_a_pause_is_noticed_by_any_call(noticed_by: str) -> None:
     assert [expiry.session for expiry in policy.check(20_100 + PAUSE_MS - 1)] == []
 
 
-def test_a_short_stall_is_not_a_pause() -> None:
-    """Below the threshold nothing moves: the bound on a silent session's life stays."""
+def test_a_stall_below_the_pause_threshold_does_not_postpone_deadlines() -> None:
     policy = active()
     for now_ms in range(0, TIMEOUT_MS + GRACE_MS, PAUSE_MS - 1):
         assert policy.check(now_ms) == []
@@ -194,15 +185,14 @@ def test_a_short_stall_is_not_a_pause() -> None:
     assert policy.pauses == ()
 
 
-def test_the_clock_must_not_go_back() -> None:
-    """Time running backwards is a defect of the caller, not something to work around."""
+def test_a_clock_that_goes_backwards_raises_an_assertion_error() -> None:
     policy = active(1_000)
     with pytest.raises(AssertionError):
         policy.check(999)
 
 
 def test_a_new_leader_loads_sessions_in_steps() -> None:
-    """All of them are still due at the same moment."""
+    """All sessions still get the same deadline."""
     count, loaded = 3 * LOADED_AT_ONCE, []
     policy = ExpiryPolicy(leader=1)
     policy.activate(range(count), lambda it: loaded.append(it) or (1, TIMEOUT_MS), 0)
@@ -216,8 +206,8 @@ def test_a_new_leader_loads_sessions_in_steps() -> None:
     assert ended == [*range(count)]
 
 
-def test_the_rules_hold_for_sessions_that_are_not_loaded_yet() -> None:
-    """Contact, attach, close and a pause count at once, and loading does not undo them."""
+def test_heartbeats_attaches_closes_and_pauses_apply_to_sessions_not_yet_loaded() -> None:
+    """Loading the sessions later does not undo these effects."""
     table = dict.fromkeys(range(3 * LOADED_AT_ONCE), (1, TIMEOUT_MS))
     *_, heard, heard_earlier, attached, closed = table
     policy = ExpiryPolicy(leader=1)
@@ -236,7 +226,7 @@ def test_the_rules_hold_for_sessions_that_are_not_loaded_yet() -> None:
         assert sorted(policy.deadlines()) == sorted(expected.items())
 
 
-def test_time_without_a_majority_does_not_count_but_the_rest_does() -> None:
+def test_session_timeouts_are_suspended_while_the_leader_has_no_majority() -> None:
     """The servers refuse ZooKeeper clients meanwhile."""
     policy = active()
     assert run(policy, 0, 4_000) == []
@@ -253,8 +243,8 @@ def test_time_without_a_majority_does_not_count_but_the_rest_does() -> None:
     [(5_000, 5_000), (100_000, extension_ms_max(TIMEOUT_MS))],
     ids=["briefly", "for ever"],
 )
-def test_a_late_server_delays_the_expiry_of_its_own_sessions_within_a_limit(slow_ms, delay_ms):
-    """Session 9 has not been reported to this leader, so it may be on the late server."""
+def test_delayed_heartbeat_batches_postpone_that_servers_expiries_up_to_a_limit(slow_ms, delay_ms):
+    """No server has reported session 9 to this leader, so it may be on the delayed server."""
     policy, ended = active(0, 7, 8, 9), []
     policy.record_heartbeats([(7, 0)], 100, server=2)
     policy.record_heartbeats([(8, 0)], 100, server=3)
@@ -272,8 +262,8 @@ def test_a_late_server_delays_the_expiry_of_its_own_sessions_within_a_limit(slow
     }
 
 
-def test_pauses_and_a_late_server_share_one_limit():
-    """A leader that paused again and again never expired a session."""
+def test_leader_pauses_and_delayed_batches_share_one_limit_on_extending_a_session():
+    """Otherwise a leader that paused repeatedly would never expire a session."""
     policy = active()
     for now_ms in range(500, 100_000, 500):
         policy.excuse(3, now_ms)

@@ -1,12 +1,11 @@
-"""The gateway's side: what a batch holds, whose reply may leave, and what is confirmed."""
+"""A gateway sends heartbeats to the leader in batches, and answers pings once they are acked."""
 
 from __future__ import annotations
 
 from coord.session.heartbeats import UNACKNOWLEDGED_MAX, Batch, HeartbeatBatch
 
 
-def test_a_batch_dates_each_session() -> None:
-    """Each session is named once, with the time since it was heard last."""
+def test_a_batch_lists_each_session_once_with_the_age_of_its_last_heartbeat() -> None:
     beats = HeartbeatBatch(0)
     beats.heard(1, 10)
     beats.heard(2, 20)
@@ -15,16 +14,15 @@ def test_a_batch_dates_each_session() -> None:
     assert beats.take(200) == Batch(2, [])
 
 
-def test_older_news_does_not_antedate_a_heartbeat() -> None:
-    """Contact reported late and dated earlier leaves a heartbeat's date, on which a hold stands."""
+def test_an_older_heartbeat_recorded_later_does_not_replace_a_newer_one() -> None:
+    """The client relies on its locks for one timeout from the newer heartbeat."""
     beats = HeartbeatBatch(0)
     beats.ping(1, "one", 50)
     beats.heard(1, 20)
     assert beats.take(100) == Batch(1, [(1, 50)])
 
 
-def test_a_reply_waits_for_its_batch() -> None:
-    """A heartbeat's reply leaves with the acknowledgement of the batch that held it, once."""
+def test_a_ping_is_answered_once_when_its_batch_is_acknowledged() -> None:
     beats = HeartbeatBatch(0)
     beats.ping(1, "first", 10)
     first = beats.take(100)
@@ -35,16 +33,15 @@ def test_a_reply_waits_for_its_batch() -> None:
     assert beats.acknowledged(first.id).pings == []
 
 
-def test_refused_sessions_get_no_reply() -> None:
-    """The heartbeat of a session that the leader is ending is not confirmed."""
+def test_a_ping_of_a_session_that_the_leader_refuses_gets_no_reply() -> None:
     beats = HeartbeatBatch(0)
     beats.ping(1, "one", 10)
     beats.ping(2, "two", 10)
     assert beats.acknowledged(beats.take(50).id, refused=[1]) == (["two"], {2: 10})
 
 
-def test_a_batch_goes_again_if_a_later_one_is_acknowledged_first() -> None:
-    """Until it arrives, the later acknowledgements must not hide that its contacts are missing."""
+def test_a_batch_is_resent_if_a_later_one_is_acknowledged_first() -> None:
+    """``confirmed_ms`` must not advance until the resent heartbeats are acknowledged."""
     beats = HeartbeatBatch(0)
     beats.ping(1, "one", 10)
     lost, second, third = beats.take(100), beats.take(300), beats.take(500)
@@ -57,7 +54,7 @@ def test_a_batch_goes_again_if_a_later_one_is_acknowledged_first() -> None:
     assert beats.confirmed_ms == 700
 
 
-def test_the_oldest_batch_goes_again_if_too_many_wait() -> None:
+def test_the_oldest_batch_is_resent_if_too_many_are_unacknowledged() -> None:
     beats = HeartbeatBatch(0)
     beats.heard(1, 0)
     for now_ms in range(UNACKNOWLEDGED_MAX):
@@ -65,8 +62,7 @@ def test_the_oldest_batch_goes_again_if_too_many_wait() -> None:
     assert beats.take(9_000).heard == [(1, 9_000)]
 
 
-def test_merging_keeps_the_newest_contact_and_the_order_of_heartbeats() -> None:
-    """A lost batch neither hides later contact nor lets heartbeats overtake each other."""
+def test_a_resent_batch_is_merged_with_newer_heartbeats_and_keeps_the_ping_order() -> None:
     beats = HeartbeatBatch(0)
     beats.ping(1, "first", 10)
     beats.take(20)
@@ -77,8 +73,7 @@ def test_merging_keeps_the_newest_contact_and_the_order_of_heartbeats() -> None:
     assert beats.acknowledged(batch.id).pings == ["first", "second"]
 
 
-def test_a_leader_change_takes_all_back() -> None:
-    """What an old leader might still acknowledge says nothing any more."""
+def test_a_leader_change_resends_pending_heartbeats_and_ignores_old_acks() -> None:
     beats = HeartbeatBatch(0)
     beats.ping(1, "one", 10)
     old = beats.take(20)
@@ -90,7 +85,7 @@ def test_a_leader_change_takes_all_back() -> None:
 
 
 def test_a_late_acknowledgement_counts_from_when_its_batch_was_sent() -> None:
-    """It used to be ignored after 500 ms, so that distant followers were cut off for ever."""
+    """If late acknowledgements were ignored, a distant follower would stay cut off forever."""
     beats = HeartbeatBatch(0)
     beats.ping(1, "one", 10)
     first, *later = (beats.take(now_ms) for now_ms in range(200, 9_000, 200))
@@ -106,8 +101,7 @@ def test_an_acknowledgement_for_the_previous_process_confirms_nothing() -> None:
     assert beats.acknowledged(old.id) == ([], {})
 
 
-def test_contacts_added_together_keep_the_later_date() -> None:
-    """As with single contacts, a heartbeat's date never moves back."""
+def test_heard_all_keeps_the_newer_heartbeat_time_of_each_session() -> None:
     beats = HeartbeatBatch(0)
     beats.ping(1, "one", 50)
     beats.ping(2, "two", 50)

@@ -1,7 +1,7 @@
 """Gateway and leader together, with lost and late messages, leader changes and pauses.
 
-Two promises: a client is never told that it lives past the moment its session may be ended, and a
-silent session ends in bounded time.
+Two properties are checked: a session never expires within one timeout of a confirmed heartbeat, and
+a session without heartbeats expires in bounded time.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ NOTICES_MS: Final = 2 * ELECTION_TIMEOUT_MS_MAX
 
 
 class Proposal(NamedTuple):
-    """An end on its way through the log."""
+    """A proposed expiry that is not applied yet."""
 
     session: int
     generation: int
@@ -31,7 +31,7 @@ class Proposal(NamedTuple):
 
 
 class Sent(NamedTuple):
-    """A batch on its way, and what the gateway had really heard by then."""
+    """A batch in transit, with the true heartbeat times at the gateway when it was sent."""
 
     batch: Batch
     at_ms: int
@@ -39,8 +39,9 @@ class Sent(NamedTuple):
 
 
 class LivenessMachine(RuleBasedStateMachine):
-    """Leaders, the last of them deposed perhaps unknowingly; one gateway; a network that may do
-    anything but invent messages."""
+    """A leader, a deposed leader that may still accept heartbeats, and one gateway. The network may
+    lose, delay and reorder messages.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,9 +54,11 @@ class LivenessMachine(RuleBasedStateMachine):
         self.open: dict[int, int] = dict.fromkeys(TIMEOUTS_MS, 1)
         """Session → generation, as the log has it."""
         self.held_until_ms: dict[int, int] = {}
-        """What each client may believe: send time of its last confirmed heartbeat + timeout."""
+        """How long each client may use its locks: its last confirmed heartbeat's send time +
+        timeout."""
         self.ends_by_ms: dict[int, int] = {}
-        """When a session must have been proposed if nothing is heard of it any more."""
+        """The time by which each session's expiry must be proposed if it sends no more
+        heartbeats."""
         self.batches: list[Sent] = []
         self.heard_ms: dict[int, int] = {}
         self.answers: list[tuple[int, list[int]]] = []
@@ -77,7 +80,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule(intervals=st.integers(1, 100))
     def run(self, intervals: int) -> None:
-        """The leader runs and looks at every interval."""
+        """The leader runs and checks for expiries at every interval."""
         for _ in range(intervals):
             self.now_ms += CHECK_INTERVAL_MS
             self._check()
@@ -92,7 +95,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule(gap_ms=st.integers(PAUSE_MS, 20_000))
     def leader_pauses(self, gap_ms: int) -> None:
-        """The leader does not run: everything it tracks has that much longer."""
+        """The leader pauses, which postpones every deadline by the gap."""
         self.now_ms += gap_ms
         self.deposed = None
         self.ends_by_ms = {number: by + gap_ms for number, by in self.ends_by_ms.items()}
@@ -102,7 +105,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule(session=st.sampled_from(list(TIMEOUTS_MS)))
     def ping(self, session: int) -> None:
-        """A client sends a heartbeat, which its gateway hears at once."""
+        """A client sends a heartbeat, which its gateway receives at once."""
         if session in self.open:
             token = (session, self.next_xid)
             self.next_xid += 1
@@ -111,7 +114,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule()
     def send_batch(self) -> None:
-        """The gateway sends what it has to the leader it believes in."""
+        """The gateway sends its pending heartbeats."""
         self.batches.append(self._take())
 
     @precondition(lambda self: self.batches)
@@ -155,7 +158,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule(session=st.sampled_from(list(TIMEOUTS_MS)), at_deposed=st.booleans(), data=st.data())
     def prompt_heartbeat(self, session: int, at_deposed: bool, data: st.DataObject) -> None:
-        """A heartbeat all the way to its reply, at once, as most are."""
+        """A heartbeat is sent, acknowledged and answered without delay."""
         self.ping(session)
         self._arrive(self._take(), at_deposed)
         if self.answers:
@@ -164,7 +167,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule(session=st.sampled_from(list(TIMEOUTS_MS)), intervals=st.integers(0, 60), data=st.data())
     def slow_heartbeat(self, session: int, intervals: int, data: st.DataObject) -> None:
-        """A heartbeat that waits for its batch, while the leader goes on looking."""
+        """A heartbeat waits for its batch while the leader keeps checking for expiries."""
         self.ping(session)
         self.run(intervals)
         self.prompt_heartbeat(session=0, at_deposed=False, data=data)
@@ -175,14 +178,14 @@ class LivenessMachine(RuleBasedStateMachine):
         data=st.data(),
     )
     def handover(self, session: int, intervals: int, data: st.DataObject) -> None:
-        """A new leader, while the old one goes on confirming as long as it can."""
+        """A new leader starts while the old one still acknowledges heartbeats."""
         self.leader_changes(survives=True)
         self.run(intervals)
         self.prompt_heartbeat(session, at_deposed=True, data=data)
 
     @rule()
     def gateway_learns(self) -> None:
-        """The gateway hears of the leader change."""
+        """The gateway is notified of the leader change."""
         self.gateway.leader_changed()
 
     @rule()
@@ -207,7 +210,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @rule(session=st.sampled_from(list(TIMEOUTS_MS)))
     def attach(self, session: int) -> None:
-        """A client re-attaches: the log orders it before or after a proposed end."""
+        """A client reattaches, before or after a proposed expiry in the log."""
         if session in self.open:
             self.open[session] += 1
             self.leader.opened(session, self.open[session], TIMEOUTS_MS[session], self.now_ms)
@@ -228,7 +231,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
     @invariant()
     def silence_ends(self) -> None:
-        """A session unheard for timeout + grace + one interval has been proposed to end."""
+        """An expiry is proposed within timeout + grace + one interval of the last heartbeat."""
         proposed = {(proposal.session, proposal.generation) for proposal in self.proposals}
         for session, by_ms in self.ends_by_ms.items():
             if self.now_ms >= by_ms:
@@ -239,8 +242,7 @@ LivenessMachine.TestCase.settings = settings(max_examples=200, stateful_step_cou
 TestLiveness = pytest.mark.slow(LivenessMachine.TestCase)
 
 
-def test_a_live_client_on_a_good_network_never_ends() -> None:
-    """Heartbeats at a third of the timeout through prompt batches keep a session for good."""
+def test_a_session_with_regular_heartbeats_on_a_good_network_never_expires() -> None:
     leader, gateway = ExpiryPolicy(leader=1), HeartbeatBatch(0)
     leader.activate([1], {1: (1, 1_000)}.get, 0)
     answered = 0

@@ -1,4 +1,7 @@
-"""Deadlines: who is overdue, when, once; contact only extends."""
+"""``SessionTracker`` keeps session deadlines and returns each overdue session once.
+
+A session that ``overdue`` has returned is "handed out" until it is requeued or reattached.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from coord.session.tracker import FREED_AT_ONCE, LOOKED_AT_ONCE, Overdue, SessionTracker
 
 
-def test_a_silent_session_is_overdue_at_its_deadline() -> None:
-    """Not a millisecond earlier, and once."""
+def test_a_session_is_returned_as_overdue_once_and_exactly_at_its_deadline() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 500)
     assert tracker.overdue(1_499) == []
@@ -20,8 +22,10 @@ def test_a_silent_session_is_overdue_at_its_deadline() -> None:
     assert 1 in tracker
 
 
-def test_of_many_at_one_moment_each_call_looks_at_some() -> None:
-    """After an election all deadlines are one moment: to look at 200,000 takes a leader's term."""
+def test_overdue_returns_a_limited_number_of_sessions_per_call() -> None:
+    """After an election all timeouts start together, and examining 200,000 sessions at once would
+    stall the leader.
+    """
     tracker = SessionTracker()
     for session in range(2 * LOOKED_AT_ONCE):
         tracker.opened(session, 1, 1_000, 0)
@@ -29,8 +33,7 @@ def test_of_many_at_one_moment_each_call_looks_at_some() -> None:
     assert found == [LOOKED_AT_ONCE, LOOKED_AT_ONCE, 0]
 
 
-def test_contact_extends() -> None:
-    """Contact moves the deadline to when it was heard + timeout."""
+def test_renew_moves_the_deadline_to_the_heartbeat_time_plus_the_timeout() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     assert tracker.renew(1, 700)
@@ -39,8 +42,10 @@ def test_contact_extends() -> None:
 
 
 @pytest.mark.parametrize("timeout_ms", [1_000, 9_000])
-def test_contact_after_a_reattach_extends_by_the_new_timeout(timeout_ms: int) -> None:
-    """The client counts on the timeout granted last: expiring earlier would give two holders."""
+def test_renew_after_a_reattach_uses_the_new_timeout(timeout_ms: int) -> None:
+    """The client relies on the latest timeout, so an earlier expiry could give a lock two
+    holders.
+    """
     tracker = SessionTracker()
     tracker.opened(1, 1, 4_000, 0)
     tracker.opened(1, 2, timeout_ms, 100)
@@ -49,8 +54,7 @@ def test_contact_after_a_reattach_extends_by_the_new_timeout(timeout_ms: int) ->
     assert tracker.overdue(700 + timeout_ms) == [Overdue(1, 2, 700 + timeout_ms, 700)]
 
 
-def test_every_deadline_can_be_asked_for() -> None:
-    """Contact and pauses included."""
+def test_deadlines_lists_every_session_and_reflects_renewals_and_shifts() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     tracker.opened(2, 1, 2_000, 0)
@@ -60,8 +64,7 @@ def test_every_deadline_can_be_asked_for() -> None:
     assert dict(tracker.deadlines()) == {1: 1_750, 2: 2_050}
 
 
-def test_late_news_of_old_contact_changes_nothing() -> None:
-    """Contact older than what is known never brings a deadline forward."""
+def test_renew_with_an_older_time_does_not_shorten_the_deadline() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     tracker.renew(1, 700)
@@ -69,8 +72,7 @@ def test_late_news_of_old_contact_changes_nothing() -> None:
     assert dict(tracker.deadlines()).get(1) == 1_700
 
 
-def test_unknown_sessions() -> None:
-    """Contact of a session that is not tracked is not counted; closing it is no error."""
+def test_renew_close_and_requeue_ignore_an_unknown_session() -> None:
     tracker = SessionTracker()
     assert not tracker.renew(1, 5)
     tracker.closed(1)
@@ -80,31 +82,28 @@ def test_unknown_sessions() -> None:
 
 
 def test_closed_sessions_are_never_overdue() -> None:
-    """A session that ended is forgotten, whatever the heap still holds."""
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     tracker.closed(1)
     assert tracker.overdue(5_000) == []
 
 
-def test_overdue_comes_in_order_of_deadlines() -> None:
-    """The longest overdue comes first."""
+def test_overdue_sessions_are_returned_in_deadline_order() -> None:
     tracker = SessionTracker()
     for session, timeout_ms in ((1, 3_000), (2, 1_000), (3, 2_000)):
         tracker.opened(session, 1, timeout_ms, 0)
     assert [item.session for item in tracker.overdue(10_000)] == [2, 3, 1]
 
 
-def test_grace_is_added() -> None:
-    """A session is overdue only at deadline + grace; the deadline itself is reported."""
+def test_a_session_is_overdue_only_after_its_deadline_plus_the_grace_period() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     assert tracker.overdue(1_499, grace_ms=500) == []
     assert tracker.overdue(1_500, grace_ms=500) == [Overdue(1, 1, 1_000, 0)]
 
 
-def test_an_attach_starts_over() -> None:
-    """A new generation has its whole, possibly shorter, timeout; it undoes a hand-out."""
+def test_a_reattach_restarts_the_timeout_even_for_an_overdue_session() -> None:
+    """The new timeout applies even if it is shorter."""
     tracker = SessionTracker()
     tracker.opened(1, 1, 10_000, 0)
     tracker.opened(1, 2, 1_000, 100)
@@ -115,8 +114,8 @@ def test_an_attach_starts_over() -> None:
     assert tracker.overdue(99_999) == []
 
 
-def test_a_repeated_generation_does_not_undo_a_hand_out() -> None:
-    """An attach applied a second time is no news: the proposed end still names that generation."""
+def test_an_attach_with_the_same_generation_does_not_renew_an_overdue_session() -> None:
+    """The proposed expiry names that generation, so it is still valid."""
     tracker = SessionTracker()
     tracker.opened(1, 2, 1_000, 0)
     tracker.overdue(1_000)
@@ -125,16 +124,14 @@ def test_a_repeated_generation_does_not_undo_a_hand_out() -> None:
     assert dict(tracker.deadlines()).get(1) == 1_000
 
 
-def test_generations_only_grow() -> None:
-    """An older generation can only come from a defect of the caller."""
+def test_an_attach_with_an_older_generation_raises_an_assertion_error() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 2, 1_000, 0)
     with pytest.raises(AssertionError):
         tracker.opened(1, 1, 1_000, 0)
 
 
-def test_requeue() -> None:
-    """A session handed out and not ended is overdue again at once."""
+def test_a_requeued_session_is_returned_as_overdue_once_more() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     tracker.overdue(1_000)
@@ -143,8 +140,7 @@ def test_requeue() -> None:
     assert len(tracker.overdue(1_000)) == 1
 
 
-def test_shift_moves_every_deadline() -> None:
-    """A pause moves what is tracked, and what is tracked later is not moved by it."""
+def test_shift_postpones_existing_deadlines_but_not_those_of_later_sessions() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     tracker.shift(5_000)
@@ -156,7 +152,6 @@ def test_shift_moves_every_deadline() -> None:
 
 
 def test_reattaching_forever_does_not_grow_the_heap() -> None:
-    """A session that re-attaches again and again costs one entry, not one for each attach."""
     tracker = SessionTracker()
     for generation in range(1, 1_001):
         tracker.opened(1, generation, 1_000, generation)
@@ -201,14 +196,14 @@ class TrackerMachine(RuleBasedStateMachine):
 
     @rule(session=sessions)
     def requeue(self, session: int) -> None:
-        """Give a session back."""
+        """Requeue a session."""
         self.tracker.requeue(session)
         if session in self.model:
             self.model[session] = (*self.model[session][:3], False)
 
     @rule(gap_ms=st.integers(0, 400))
     def shift(self, gap_ms: int) -> None:
-        """Sleep."""
+        """Pause, which postpones every deadline."""
         self.now_ms += gap_ms
         self.tracker.shift(gap_ms)
         self.model = {
@@ -246,7 +241,7 @@ TestTracker = pytest.mark.slow(TrackerMachine.TestCase)
 
 
 def test_cleared_sessions_are_freed_in_steps() -> None:
-    """They are forgotten at once, and one that is tracked again stays."""
+    """The sessions are untracked at once, and freeing them does not affect one that is reopened."""
     tracker = SessionTracker()
     for session in range(3 * FREED_AT_ONCE):
         tracker.opened(session, 1, 1_000, 0)
