@@ -1,4 +1,4 @@
-"""Pushes: grouped by revision, cut at a bound, complete on the last part; bookmarks."""
+"""Watch events are sent as pushes: one per revision, split into parts at a size limit."""
 
 from __future__ import annotations
 
@@ -36,8 +36,7 @@ def received(events: Sequence[WatchEvent], *, with_values: bool) -> list[StreamP
     return [push for push in found if isinstance(push, StreamPush)]
 
 
-def test_a_revision_is_one_push() -> None:
-    """Events of one revision share a push; the next revision starts another."""
+def test_events_of_one_revision_share_one_push() -> None:
     events = [event(1, "/a"), event(1, "/b"), event(2, "/a")]
     found = received(events, with_values=False)
     assert [(push.revision, push.part, push.complete, len(push.changes)) for push in found] == [
@@ -46,8 +45,7 @@ def test_a_revision_is_one_push() -> None:
     ]
 
 
-def test_a_large_revision_comes_in_parts() -> None:
-    """A revision above the bound is cut; only its last part is complete."""
+def test_a_large_revision_is_split_and_only_its_last_part_is_marked_complete() -> None:
     events = [event(7, f"/n{number}", bytes(50_000)) for number in range(6)]
     found = received(events, with_values=True)
     assert [(push.part, push.complete) for push in found] == [(0, False), (1, False), (2, True)]
@@ -55,30 +53,30 @@ def test_a_large_revision_comes_in_parts() -> None:
     assert [one.path for push in found for one in push.changes] == [e.path for e in events]
 
 
-def test_values_only_where_asked() -> None:
-    """Without values a large revision is small, and carries Stats only."""
+def test_without_values_changes_of_large_znodes_fit_in_one_push_of_stats() -> None:
     events = [event(7, f"/n{number}", bytes(50_000)) for number in range(6)]
     (push,) = received(events, with_values=False)
     assert push.complete
     assert all(one.data is None and one.prev_data is None and one.stat for one in push.changes)
 
 
-def test_frames_name_their_revision() -> None:
-    """The caller gets each frame with its revision, to merge it into the connection's order."""
+def test_pushes_yields_each_frame_with_its_revision() -> None:
+    """The caller needs the revision to order the frame among the connection's other output."""
     frames = list(
         pushes(NativeCodec(), 5, [event(3), event(4)], with_values=False, shared=Encodings())
     )
     assert [revision for revision, _ in frames] == [3, 4]
 
 
-def test_no_events_no_push() -> None:
-    """Nothing heard is nothing sent: bookmarks are somebody else's decision."""
+def test_no_events_produce_no_push() -> None:
     assert list(pushes(NativeCodec(), 5, [], with_values=True, shared=Encodings())) == []
 
 
 @given(st.lists(st.integers(0, 3_000), min_size=1, max_size=30), st.integers(500, 5_000))
-def test_split_loses_nothing(sizes: list[int], bytes_max: int) -> None:
-    """Parts keep order and events, and hold at most the bound unless they hold one event."""
+def test_split_keeps_all_events_in_order_and_respects_the_size_limit(
+    sizes: list[int], bytes_max: int
+) -> None:
+    """Only a part with a single event may exceed the limit."""
     events = [event(1, f"/{at}", bytes(size)) for at, size in enumerate(sizes)]
     parts = split(events, with_values=True, bytes_max=bytes_max)
     assert [one for part in parts for one in part] == events
@@ -89,8 +87,9 @@ def test_split_loses_nothing(sizes: list[int], bytes_max: int) -> None:
 
 
 @given(st.text(st.characters(codec="utf-8"), max_size=80), st.binary(max_size=400), st.booleans())
-def test_an_event_never_takes_more_than_counted(name: str, data: bytes, values: bool) -> None:
-    """The estimate that cuts parts bounds the real size from above."""
+def test_event_bytes_is_an_upper_bound_of_the_encoded_size(
+    name: str, data: bytes, values: bool
+) -> None:
     one = event(2**53 - 1, "/" + name, data)
     encoded = NativeCodec.changes([one], with_values=values)
     assert len(encoded) <= event_bytes(one, with_values=values)
@@ -98,8 +97,8 @@ def test_an_event_never_takes_more_than_counted(name: str, data: bytes, values: 
 
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("count", [1, 30])
-def test_a_crowd_is_encoded_once(count: int) -> None:
-    """Streams that hear the same changes share their encoding, apart for values."""
+def test_streams_with_the_same_events_share_one_encoding(count: int) -> None:
+    """There is one encoding with values and one without."""
 
     class Counting(NativeCodec):
         __slots__ = ()
@@ -123,8 +122,7 @@ def test_a_crowd_is_encoded_once(count: int) -> None:
     assert Counting.encoded == 2 + 200
 
 
-def test_groups_of_events_are_not_mixed_up() -> None:
-    """Two streams whose runs start alike but go on differently each get their own."""
+def test_event_lists_with_the_same_first_event_do_not_share_an_encoding() -> None:
     shared = Encodings()
     first, second, third = event(1, "/a"), event(1, "/b"), event(1, "/c")
     frames = [
@@ -141,7 +139,7 @@ def test_groups_of_events_are_not_mixed_up() -> None:
 
 
 def test_only_idle_streams_need_a_bookmark() -> None:
-    """A stream that has heard something since the last round is left out of this one."""
+    """A stream is idle if it has had no event since the previous round of bookmarks."""
     registry = WatchRegistry()
     busy = registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
     idle = registry.add_stream("c", 2, "/b", StreamMode.PERSISTENT)
@@ -151,6 +149,5 @@ def test_only_idle_streams_need_a_bookmark() -> None:
     assert list(idle_streams(registry.streams(), 6)) == [busy, idle]
 
 
-def test_the_bound_is_as_documented() -> None:
-    """Parts are cut at 256 KiB."""
+def test_the_part_size_limit_is_the_documented_256_kib() -> None:
     assert PART_BYTES_MAX == 262_144

@@ -26,7 +26,6 @@ def heard(registry: WatchRegistry, *changes: Change) -> dict[object, list[tuple[
 
 
 def test_data_watch_fires_once() -> None:
-    """A data watch hears the next value and is gone."""
     registry = WatchRegistry()
     registry.add_once("c", "/a", "data")
     assert heard(registry, change(DATA, "/a", 1)) == {"c": [(0, DATA, "/a")]}
@@ -34,22 +33,19 @@ def test_data_watch_fires_once() -> None:
     assert registry.counts() == Counts(0, 0, 0)
 
 
-def test_data_watch_hears_the_deletion() -> None:
-    """A data watch fires when its node goes."""
+def test_data_watch_fires_when_its_znode_is_deleted() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "data")
     assert heard(registry, change(DELETED, "/a", 1)) == {"c": [(0, DELETED, "/a")]}
 
 
-def test_exist_watch_hears_the_creation() -> None:
-    """An exist watch on a missing node fires when it is created."""
+def test_exist_watch_fires_when_its_znode_is_created() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "exist")
     assert heard(registry, change(CREATED, "/a", 1)) == {"c": [(0, CREATED, "/a")]}
 
 
-def test_data_and_exist_watches_are_one() -> None:
-    """Watching data and existence of one node is one watch, which fires once."""
+def test_data_and_exist_watches_on_one_path_count_and_fire_as_one_watch() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "exist")
     registry.add_once("c", "/a", "data")
@@ -58,39 +54,34 @@ def test_data_and_exist_watches_are_one() -> None:
 
 
 @pytest.mark.parametrize("kind", [CREATED, DELETED])
-def test_child_watch_hears_births_and_deaths(kind: ChangeKind) -> None:
-    """A child watch fires when a child of its node comes or goes."""
+def test_child_watch_fires_once_when_a_child_is_created_or_deleted(kind: ChangeKind) -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "child")
     assert heard(registry, change(kind, "/a/b", 1)) == {"c": [(0, CHILDREN, "/a")]}
     assert heard(registry, change(kind, "/a/b", 2)) == {}
 
 
-def test_child_watch_on_the_root() -> None:
-    """The root is the parent of the first level."""
+def test_child_watch_on_the_root_fires_only_for_top_level_znodes() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/", "child")
     assert heard(registry, change(CREATED, "/a/b", 1)) == {}
     assert heard(registry, change(CREATED, "/a", 1)) == {"c": [(0, CHILDREN, "/")]}
 
 
-def test_child_watch_ignores_values() -> None:
-    """A child watch hears neither its node's value nor its children's."""
+def test_child_watch_ignores_data_changes_of_its_znode_and_its_children() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "child")
     assert heard(registry, change(DATA, "/a", 1), change(DATA, "/a/b", 2)) == {}
     assert registry.child.has("c", "/a")
 
 
-def test_child_watch_hears_its_own_node_go() -> None:
-    """A child watch fires as DELETED when its node goes."""
+def test_child_watch_fires_when_its_znode_is_deleted() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "child")
     assert heard(registry, change(DELETED, "/a", 1)) == {"c": [(0, DELETED, "/a")]}
 
 
-def test_deleted_comes_once_with_both_watches() -> None:
-    """Data and child watch of one connection: DELETED once, and both are gone."""
+def test_a_connection_with_data_and_child_watches_gets_one_deleted_event() -> None:
     registry = WatchRegistry()
     for owner in ("both", "child"):
         registry.add_once(owner, "/a", "child")
@@ -103,8 +94,7 @@ def test_deleted_comes_once_with_both_watches() -> None:
 
 
 @pytest.mark.parametrize("kind", [CREATED, DELETED])
-def test_the_node_before_its_parent(kind: ChangeKind) -> None:
-    """A creation or deletion is told of the node first, then as CHILDREN of the parent."""
+def test_a_znodes_event_comes_before_its_parents_children_event(kind: ChangeKind) -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "child")
     registry.add_once("c", "/a/b", "exist")
@@ -114,7 +104,6 @@ def test_the_node_before_its_parent(kind: ChangeKind) -> None:
 
 
 def test_acl_changes_fire_nothing() -> None:
-    """A new ACL is nobody's event."""
     registry = WatchRegistry()
     registry.add_once("c", "/a", "data")
     registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
@@ -125,8 +114,7 @@ def test_acl_changes_fire_nothing() -> None:
 # --- streams --------------------------------------------------------------------------------------
 
 
-def test_persistent_stream_hears_node_and_children() -> None:
-    """A persistent stream hears its node's life and its list of children, again and again."""
+def test_persistent_stream_reports_every_change_of_its_znode_and_its_child_list() -> None:
     registry = WatchRegistry()
     registry.add_stream("c", 9, "/a", StreamMode.PERSISTENT)
     assert heard(
@@ -150,8 +138,7 @@ def test_persistent_stream_hears_node_and_children() -> None:
     assert registry.count_of("c") == 1
 
 
-def test_recursive_stream_hears_everything_below_and_never_children() -> None:
-    """A recursive stream hears its node and all below it, once each, as what they are."""
+def test_recursive_stream_reports_changes_in_its_subtree_but_no_children_events() -> None:
     registry = WatchRegistry()
     registry.add_stream("c", 9, "/a", StreamMode.RECURSIVE)
     assert heard(
@@ -164,8 +151,7 @@ def test_recursive_stream_hears_everything_below_and_never_children() -> None:
     ) == {"c": [(9, CREATED, "/a"), (9, CREATED, "/a/b/c"), (9, DELETED, "/a/b/c")]}
 
 
-def test_recursive_stream_on_the_root_hears_all() -> None:
-    """A recursive stream on the root hears every change."""
+def test_recursive_stream_on_the_root_reports_every_change() -> None:
     registry = WatchRegistry()
     registry.add_stream("c", 9, "/", StreamMode.RECURSIVE)
     assert heard(registry, change(DATA, "/", 1), change(CREATED, "/a/b", 2)) == {
@@ -174,7 +160,6 @@ def test_recursive_stream_on_the_root_hears_all() -> None:
 
 
 def test_one_shot_stream_ends_with_its_first_event() -> None:
-    """A one-shot stream hears one event."""
     registry = WatchRegistry()
     registry.add_stream("c", 9, "/a", StreamMode.ONE_SHOT, with_values=True)
     assert heard(registry, change(CREATED, "/a/b", 1), change(DATA, "/a", 2)) == {
@@ -183,8 +168,7 @@ def test_one_shot_stream_ends_with_its_first_event() -> None:
     assert registry.count_of("c") == 0
 
 
-def test_each_stream_hears_for_itself() -> None:
-    """Two streams and a one-shot watch of one connection are three watches."""
+def test_overlapping_watches_of_one_connection_each_get_the_event() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "data")
     registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
@@ -194,8 +178,7 @@ def test_each_stream_hears_for_itself() -> None:
     }
 
 
-def test_events_keep_the_order_of_revisions() -> None:
-    """What one connection hears through several watches is in revision order."""
+def test_events_of_several_watches_of_one_connection_are_in_revision_order() -> None:
     registry = WatchRegistry()
     registry.add_stream("c", 1, "/b", StreamMode.PERSISTENT)
     registry.add_stream("c", 2, "/a", StreamMode.PERSISTENT)
@@ -204,8 +187,8 @@ def test_events_keep_the_order_of_revisions() -> None:
     assert [event.revision for _, event in events] == [1, 2, 3]
 
 
-def test_a_stream_knows_its_last_revision() -> None:
-    """A stream remembers the revision of its last event, for bookmarks."""
+def test_a_stream_records_the_revision_of_its_last_event() -> None:
+    """The revision determines whether the stream needs a bookmark."""
     registry = WatchRegistry()
     stream = registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
     assert stream.revision == 0
@@ -213,8 +196,7 @@ def test_a_stream_knows_its_last_revision() -> None:
     assert stream.revision == 7
 
 
-def test_a_crowd_shares_one_event() -> None:
-    """Everybody on one path hears the same event object: a crowd costs no copies."""
+def test_all_watchers_of_a_path_share_one_event_object() -> None:
     registry = WatchRegistry()
     for owner in range(5_000):
         registry.add_once(owner, "/a", "data")
@@ -229,8 +211,7 @@ def test_a_crowd_shares_one_event() -> None:
 # --- closing and bounds ---------------------------------------------------------------------------
 
 
-def test_closed_watches_hear_nothing() -> None:
-    """A watch that was closed is silent; closing it again is NoWatcher."""
+def test_a_removed_watch_does_not_fire_and_removing_it_again_raises_no_watcher() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/a", "data")
     registry.add_once("c", "/a", "child")
@@ -246,8 +227,7 @@ def test_closed_watches_hear_nothing() -> None:
         registry.remove_stream("c", 1)
 
 
-def test_a_lost_connection_takes_its_watches() -> None:
-    """Dropping an owner drops all it watches and nothing of others; dropping it twice is fine."""
+def test_dropping_a_connection_removes_only_its_watches_and_is_idempotent() -> None:
     registry = WatchRegistry()
     for owner in ("c", "d"):
         registry.add_once(owner, "/a", "data")
@@ -262,8 +242,8 @@ def test_a_lost_connection_takes_its_watches() -> None:
     }
 
 
-def test_limit_per_connection() -> None:
-    """A connection at its limit is refused one more watch, but may repeat one; others may go on."""
+def test_a_connection_at_its_watch_limit_cannot_add_a_new_watch() -> None:
+    """It may repeat an existing watch, and other connections are unaffected."""
     registry = WatchRegistry(watches_max=2)
     registry.add_once("c", "/a", "data")
     registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
@@ -278,16 +258,15 @@ def test_limit_per_connection() -> None:
     assert registry.counts() == Counts(owners=2, paths=2, watches=3)
 
 
-def test_a_refused_first_watch_leaves_no_owner() -> None:
-    """A registry that allows nothing keeps nothing of who asked."""
+def test_a_refused_first_watch_does_not_register_its_connection() -> None:
     registry = WatchRegistry(watches_max=0)
     with pytest.raises(LimitError):
         registry.add_once("c", "/a", "data")
     assert registry.counts().owners == 0
 
 
-def test_stream_ids_are_not_reused() -> None:
-    """A stream id in use, or the id of one-shot watches, is a defect of the caller."""
+def test_a_duplicate_or_zero_stream_id_raises_an_assertion_error() -> None:
+    """Id 0 is reserved for one-shot watches."""
     registry = WatchRegistry()
     registry.add_stream("c", 1, "/a", StreamMode.PERSISTENT)
     with pytest.raises(AssertionError):
@@ -296,8 +275,7 @@ def test_stream_ids_are_not_reused() -> None:
         registry.add_stream("c", 0, "/b", StreamMode.PERSISTENT)
 
 
-def test_looking() -> None:
-    """Paths of an owner come sorted and once; streams come owner by owner."""
+def test_the_registry_lists_and_counts_its_watched_paths_and_streams() -> None:
     registry = WatchRegistry()
     registry.add_once("c", "/b", "data")
     registry.add_once("c", "/b", "child")

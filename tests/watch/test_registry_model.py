@@ -1,4 +1,4 @@
-"""The registry against a model that knows every watch as one row of a list."""
+"""The watch registry compared with a model that stores each watch as one row of a list."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ NAMED_BY = {
 
 
 class Row(NamedTuple):
-    """One watch: ``id`` 0 and table for one without a stream, else mode.
+    """One watch. A stream has an ``id`` and a ``mode``; any other watch has id 0 and a ``table``.
 
-    Tables: "data" and "child" are one-shot; "plain" and "recursive" stand.
+    The tables "data" and "child" are one-shot; "plain" and "recursive" are persistent.
     """
 
     owner: str
@@ -45,7 +45,7 @@ class Row(NamedTuple):
 
 
 def told(row: Row, at: Change) -> list[tuple[int, str]]:
-    """(kind, path) that one watch hears of one change, straight from the rules."""
+    """The (kind, path) events that one watch gets for one change, according to the rules."""
     kind, path = at.kind, at.path
     if kind == ChangeKind.ACL:
         return []
@@ -64,7 +64,7 @@ def told(row: Row, at: Change) -> list[tuple[int, str]]:
 
 
 def is_once(row: Row) -> bool:
-    """It ends with its first event."""
+    """Whether the watch ends with its first event."""
     return row.mode is StreamMode.ONE_SHOT or row.table in ONE_SHOT_TABLES
 
 
@@ -92,7 +92,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
     @rule(owner=owners, path=paths, kind=st.sampled_from(sorted(NAMED_BY)))
     def remove_by_kind(self, owner: str, path: str, kind: int) -> None:
-        """Disarm all that a ZooKeeper client names, if there is any."""
+        """Remove the watches of one ZooKeeper watcher type, if there are any."""
         meant = [
             row
             for row in self.rows
@@ -144,8 +144,9 @@ class RegistryMachine(RuleBasedStateMachine):
 
     @rule(drawn=changes)
     def match(self, drawn: list[tuple[int, str, int]]) -> None:
-        """Apply a batch: each owner hears what each of its streams hears, and one event of a
-        change for all watches without one, in order."""
+        """Apply a batch. Each owner gets, in order, the events of each of its streams, and one
+        event per change for all its other watches.
+        """
         batch = []
         for kind, path, step in drawn:
             self.revision += step
@@ -190,8 +191,7 @@ RegistryMachine.TestCase.settings = settings(max_examples=60, stateful_step_coun
 TestRegistry = pytest.mark.slow(RegistryMachine.TestCase)
 
 
-def test_replay_follows_the_same_rules() -> None:
-    """What a resuming stream is told of history is what it would have heard live."""
+def test_replaying_history_gives_the_same_events_as_a_live_stream() -> None:
     history = [
         change(kind, path, revision)
         for revision, (kind, path) in enumerate(
