@@ -66,7 +66,7 @@ def run_out(steps, between_steps):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_cold_replica_applies_what_a_warm_one_does(tmp_path, seed):
+def test_results_and_records_are_the_same_with_a_cold_or_warm_acl_cache(tmp_path, seed):
     """Only the server that has served reads of a znode has its ACL cached."""
     draw = random.Random(seed)
     writes = [operation(draw, in_multi=False) for _ in range(150)]

@@ -1,4 +1,4 @@
-"""Applying in steps: whole or not at all, never seen half, errors never become results."""
+"""Applying entries in steps: a batch is atomic and isolated, and storage errors are raised."""
 
 from __future__ import annotations
 
@@ -76,7 +76,9 @@ def creating(count: int, prefix: str = "/n") -> list[bytes]:
 
 
 def steps_of(log: Log, *payloads: bytes) -> int:
-    """Apply in steps; nothing is visible before the last; how many times it paused."""
+    """Apply in steps, check that nothing is visible until the end, and return the number
+    of pauses.
+    """
     revision, before = log.reader.revision, contents(log.env)
     paused = 0
     for _ in log.machine.apply_steps(slices_of(revision + 1, entries(*payloads))):
@@ -90,7 +92,7 @@ def steps_of(log: Log, *payloads: bytes) -> int:
 
 
 def test_a_long_batch_pauses_every_five_hundred_operations(log: Log) -> None:
-    """Pauses while applying and committing, and in the fold while writing out."""
+    """It also pauses while it is committed and while it is flushed."""
     assert steps_of(log, *creating(STEP_OPERATIONS)) == 0
     committing = 4 * STEP_OPERATIONS // STEP_RECORDS
     assert steps_of(log, *creating(4 * STEP_OPERATIONS, "/m")) == 3 + committing
@@ -103,8 +105,7 @@ def test_a_long_batch_pauses_every_five_hundred_operations(log: Log) -> None:
     assert contents(log.engine) != engine
 
 
-def test_a_long_account_change_pauses(log: Log) -> None:
-    """No record is in force before the last step."""
+def test_a_long_account_change_pauses_and_takes_effect_only_after_the_last_step(log: Log) -> None:
     roles = [edit("role", f"r{number}", {}) for number in range(3 * EDITS_PER_STEP)]
     before = log.machine.accounts
     command = entries(commands.edit_accounts(b"", 0, roles))
@@ -136,7 +137,7 @@ def test_a_long_account_change_is_decoded_once_and_in_steps(
 
 
 def test_entries_are_applied_between_the_steps_of_a_flush(log: Log) -> None:
-    """What is written is the state after the entry with which it began; the rest stays pending."""
+    """The flush writes the state from when it began. Later changes stay in memory."""
     log.apply_all(*creating(1_000))
     begun = log.machine.applied_index
     for number, _ in enumerate(flush_steps(log.machine)):
@@ -151,7 +152,7 @@ def test_entries_are_applied_between_the_steps_of_a_flush(log: Log) -> None:
 
 @pytest.mark.slow
 def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
-    """It equals that of the records. After a failed flush, apply waits until one succeeds."""
+    """The test also checks that after a failed flush, apply must wait until a flush succeeds."""
     log.apply_all(*creating(DIGEST_SAMPLE_ENTRIES - log.machine.applied_index))
     sampled = log.machine.applied_index
     with log.env.read() as txn:
@@ -179,8 +180,7 @@ def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
     assert list(log.machine.digests) == [(sampled, whole.machine.digest)]
 
 
-def test_whoever_needs_all_of_it_flushed_does_not_wait(log: Log) -> None:
-    """The fold under way is ended at once, and another made of what came since."""
+def test_flush_tree_completes_a_running_flush_and_also_writes_later_changes(log: Log) -> None:
     log.apply_all(*creating(1_000))
     next(flush_steps(log.machine))
     log.apply_all(*creating(10, "/m"))
@@ -191,7 +191,6 @@ def test_whoever_needs_all_of_it_flushed_does_not_wait(log: Log) -> None:
 
 @pytest.mark.slow
 def test_a_flush_that_is_aborted_changes_nothing(log: Log) -> None:
-    """The driver may drop it half-way too."""
     log.apply_all(*creating(2_000))
     engine, view = contents(log.engine), subtree(log.reader, "/")
     next(flush_steps(log.machine))
@@ -202,8 +201,7 @@ def test_a_flush_that_is_aborted_changes_nothing(log: Log) -> None:
     assert contents(log.engine) != engine
 
 
-def test_a_big_transaction_pauses(log: Log) -> None:
-    """1,000 operations of one entry."""
+def test_applying_a_large_transaction_pauses_between_operations(log: Log) -> None:
     operation = requests.Create("/n", b"", OPEN, 2, 0)
     multi = requests.Multi((operation,) * 1_000)
     assert steps_of(log, commands.encode_write(multi, 0, 0, 0, 0, None)) >= 2
@@ -213,8 +211,7 @@ def test_a_big_transaction_pauses(log: Log) -> None:
 @pytest.mark.parametrize(
     "log", sampled([make_lmdb, make_memory], [make_memory]), ids=["lmdb", "memory"], indirect=True
 )
-def test_the_end_of_a_session_with_all_its_ephemerals_pauses(log: Log) -> None:
-    """10,000 deletes of one entry, one revision, nothing left."""
+def test_closing_a_session_deletes_10000_ephemerals_in_steps_and_in_one_revision(log: Log) -> None:
     session = log.open_session()
     create = requests.Create("/e", b"", OPEN, int(CreateMode.EPHEMERAL_SEQUENTIAL), 0)
     count = LEVEL_1_EPHEMERALS_MAX
@@ -234,7 +231,7 @@ def test_the_end_of_a_session_with_all_its_ephemerals_pauses(log: Log) -> None:
 
 @pytest.mark.slow
 def test_history_of_many_deletes_is_dropped_in_steps() -> None:
-    """Transactions that deleted 20,000 nodes fall out of it at one index."""
+    """The history of 20,000 deletes expires at a single index."""
     log = Log(MemoryEnvironment(), ApplyLimits(history_entries=2_048))
     parts = [range(start, start + 1_000) for start in range(0, 20_000, 1_000)]
     for part in parts:
@@ -254,8 +251,7 @@ def test_history_of_many_deletes_is_dropped_in_steps() -> None:
 
 
 @pytest.mark.slow
-def test_sessions_that_ended_at_once_are_forgotten_bit_by_bit(log: Log) -> None:
-    """A thousand at the end of a block, until none is left."""
+def test_expired_records_of_ended_sessions_are_removed_1000_per_journal_block(log: Log) -> None:
     opening = commands.open_session(10_000, b"hash", "10.0.0.1:5", "test")
     log.apply_all(*[opening] * 2_500)
     log.apply(commands.end_all_sessions())
@@ -269,8 +265,8 @@ def test_sessions_that_ended_at_once_are_forgotten_bit_by_bit(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_closing_the_steps_early_applies_nothing(log: Log) -> None:
-    """The driver may drop a batch half-way, for instance when a snapshot is installed."""
+def test_closing_the_apply_generator_early_applies_nothing(log: Log) -> None:
+    """The caller may abandon a batch halfway, for example when a snapshot is installed."""
     before, digest = contents(log.env), log.machine.digest
     steps = log.machine.apply_steps(slices_of(1, entries(*creating(2_000))))
     next(steps)
@@ -280,8 +276,8 @@ def test_closing_the_steps_early_applies_nothing(log: Log) -> None:
     assert steps_of(log, *creating(10)) == 0
 
 
-def test_a_batch_dropped_within_a_transaction_leaves_no_trace_in_the_next(log):
-    """The working state outlives a batch, and this one stops with a parent half updated."""
+def test_a_batch_abandoned_within_a_transaction_does_not_affect_the_next_batch(log):
+    """Batches share their working state, and the first one stops with a parent half updated."""
     creates = tuple(requests.Create(f"/m{n}", b"", OPEN, 0, 0) for n in range(900))
     multi = commands.encode_write(requests.Multi(creates), 0, 0, 0, 0, None)
     steps = log.machine.apply_steps(slices_of(1, entries(*creating(3, "/lost"), multi)))
@@ -296,8 +292,9 @@ def test_a_batch_dropped_within_a_transaction_leaves_no_trace_in_the_next(log):
 
 
 @pytest.mark.parametrize("left", [0, 1, 5, 30, 300])
-def test_a_failing_disk_leaves_everything_as_it_was(log: Log, left: int) -> None:
-    """Whichever write fails, the batch can be tried again and then gives what it should."""
+def test_a_flush_that_hits_a_disk_error_stores_nothing_and_can_be_retried(
+    log: Log, left: int
+) -> None:
     session = log.open_session()
     log.create("/a", b"x" * 2_000, session=session)
     before = contents(log.env)
@@ -326,8 +323,7 @@ def test_a_failing_disk_leaves_everything_as_it_was(log: Log, left: int) -> None
     check_structure(log.env)
 
 
-def test_entries_must_follow_each_other(log: Log) -> None:
-    """A gap or a repetition in the log is a fault of the caller."""
+def test_apply_rejects_a_repeated_or_skipped_index(log: Log) -> None:
     log.create("/a")
     for first in (1, 3):
         with pytest.raises(AssertionError, match="in order"):
@@ -336,16 +332,18 @@ def test_entries_must_follow_each_other(log: Log) -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"short", STAMP.pack(1, 1), STAMP.pack(1, 1) + b"\x93"])
-def test_an_entry_that_does_not_decode_stops_the_member(log: Log, payload: bytes) -> None:
-    """Skipping it would make the members differ; the index is named."""
+def test_an_undecodable_entry_raises_corruption_error_with_its_index(
+    log: Log, payload: bytes
+) -> None:
+    """Skipping the entry would make the replicas diverge."""
     batch = [*entries(*creating(3)), (EntryKind.NORMAL, payload)]
     with pytest.raises(CorruptionError, match="committed entry 4 does not decode"):
         log.machine.apply(slices_of(1, batch))
     assert log.machine.applied_index == 0
 
 
-def test_an_unknown_kind_asks_for_an_upgrade(log: Log) -> None:
-    """A newer member may know it: this one must not go on without."""
+def test_an_unknown_command_kind_raises_newer_format_error(log: Log) -> None:
+    """A newer server may apply the command, so this server must not skip it."""
     packed = msgpack.packb((9_999, 0, 0, 0, 0, None))
     with pytest.raises(NewerFormatError, match="entry 1 is of kind 9999"):
         log.machine.apply(slices_of(1, entries(packed)))
@@ -361,8 +359,10 @@ def test_an_unknown_kind_asks_for_an_upgrade(log: Log) -> None:
         ((requests.MULTI, [(9_999, "/a")]), "has an operation of kind 9999"),
     ],
 )
-def test_an_unknown_level_mode_or_operation_asks_for_an_upgrade(log, fields, reason):
-    """These were applied as failed writes or accepted, while newer members gave other results."""
+def test_an_unknown_level_mode_or_operation_raises_newer_format_error(log, fields, reason):
+    """Accepting such an entry, or failing it as a write, could give other results than on newer
+    servers.
+    """
     packed = msgpack.packb((fields[0], 0, 0, 0, 0, None, *fields[1:]))
     with pytest.raises(NewerFormatError, match=f"entry 1 {reason}.*upgrade coord"):
         log.machine.apply(slices_of(1, entries(packed)))
@@ -370,7 +370,6 @@ def test_an_unknown_level_mode_or_operation_asks_for_an_upgrade(log, fields, rea
 
 
 def test_a_tree_of_a_newer_format_is_refused() -> None:
-    """An older version does not touch it."""
     env = MemoryEnvironment()
     StateMachine(WriteBehind(env))
     with env.write() as txn:
@@ -382,7 +381,9 @@ def test_a_tree_of_a_newer_format_is_refused() -> None:
 
 
 def test_log_time_never_decreases(log: Log) -> None:
-    """A stamp of an earlier time is raised to the newest applied one; wall time is taken as is."""
+    """An entry's older log time is raised to the newest applied one. Its wall time is
+    used as is.
+    """
     log.now_ms = 100
     log.create("/a")
     log.now_ms = 40
@@ -395,7 +396,7 @@ def test_log_time_never_decreases(log: Log) -> None:
 
 
 def test_ttls_use_log_time(log: Log) -> None:
-    """A node written under a late stamp is not due earlier because its own stamp was older."""
+    """A TTL starts at the newest applied log time, even if the entry's timestamp is older."""
     log.now_ms = 100
     log.create("/a")
     log.now_ms = 0
@@ -405,7 +406,7 @@ def test_ttls_use_log_time(log: Log) -> None:
 
 
 def test_the_feature_level_only_grows(log: Log) -> None:
-    """A lower one answers the one in force."""
+    """A request for a lower level returns the current level."""
     assert log.machine.feature_level == 0
     assert log.apply(commands.raise_feature_level(3)).body == (3,)
     assert log.apply(commands.raise_feature_level(2)).body == (3,)
@@ -414,8 +415,7 @@ def test_the_feature_level_only_grows(log: Log) -> None:
     assert log.machine.feature_level == 3
 
 
-def test_a_tree_belongs_to_one_cluster(log: Log) -> None:
-    """Its identity is set before the first entry, once; the same again is fine."""
+def test_adopt_cluster_accepts_the_same_cluster_again_but_rejects_another(log: Log) -> None:
     log.machine.adopt_cluster(b"c", 1)
     log.machine.adopt_cluster(b"c", 1)
     with pytest.raises(MisuseError):
@@ -423,7 +423,7 @@ def test_a_tree_belongs_to_one_cluster(log: Log) -> None:
 
 
 @pytest.mark.slow
-def test_a_flush_during_the_end_of_a_session_does_not_fail_it(log):
+def test_closing_a_session_succeeds_if_the_tree_is_flushed_between_its_steps(log):
     """A flush replaces the read transaction, so no cursor may stay open across a pause."""
     session = log.open_session()
     create = requests.Create("/e", b"", OPEN, int(CreateMode.EPHEMERAL_SEQUENTIAL), 0)
@@ -439,7 +439,7 @@ def test_a_flush_during_the_end_of_a_session_does_not_fail_it(log):
     assert len(log.machine.ended_session(session)["ephemerals"]) == 3_000
 
 
-def test_comparisons_do_not_read_large_values_without_a_pause(log):
+def test_apply_pauses_for_each_comparison_that_reads_a_large_value(log):
     """A short transaction could otherwise read gigabytes in one step."""
     log.create("/large", bytes(100_000))
 
@@ -456,8 +456,10 @@ def test_comparisons_do_not_read_large_values_without_a_pause(log):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_multi", [True, False])
-def test_each_change_among_many_quotas_takes_a_step(log: Log, is_multi: bool) -> None:
-    """Each copies the set of all quotas."""
+def test_apply_pauses_for_each_added_or_removed_quota_if_there_are_many(
+    log: Log, is_multi: bool
+) -> None:
+    """Each such change copies the set of all quotas."""
     others = log.machine.limited = frozenset(b"/other%d" % n for n in range(100_000))
     log.apply_all(*creating(10, f"{QUOTA}/n"))
     paths = [f"{QUOTA}/n{n}/zookeeper_limits" for n in range(10)]

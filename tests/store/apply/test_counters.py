@@ -1,4 +1,4 @@
-"""Sequence counters and versions at the ends of their 32 bits."""
+"""Sequence counters and versions at their 32-bit limits."""
 
 from __future__ import annotations
 
@@ -36,8 +36,10 @@ def aged(level, created=0, version=0):
 
 
 @given(st.integers(0, 2**32 - 1), st.integers(0, 2**31 - 1))
-def test_a_stat_carries_the_whole_counter(created, children):
-    """Exports and reverts read the counter from a Stat. Up to 2³¹ − 1, it is ZooKeeper's Stat."""
+def test_the_sequence_counter_can_be_recovered_from_a_stat(created, children):
+    """Exports and reverts read the counter from a Stat. Up to 2³¹ − 1, cversion matches
+    ZooKeeper's.
+    """
     cversion = cversion_of(created, children)
     assert -(2**31) <= cversion < 2**31
     assert children_created(cversion, children) == created
@@ -51,8 +53,10 @@ def test_a_stat_carries_the_whole_counter(created, children):
     st.integers(1, 6),
     st.lists(st.sampled_from(("one", "several", "named", "delete", "failed")), max_size=12),
 )
-def test_numbers_count_the_creates_until_they_are_refused(edge, distance, steps):
-    """After 2147483647 they restarted at 0, so ids repeated and a new contender came first."""
+def test_sequence_numbers_increase_until_the_32_bit_counter_is_exhausted(edge, distance, steps):
+    """If they restarted at 0 after 2147483647, ids would repeat and a new contender would
+    be first.
+    """
     created = edge - distance
     log, names, present = aged(4, created), [], []
     for at, step in enumerate(steps):
@@ -78,8 +82,7 @@ def test_numbers_count_the_creates_until_they_are_refused(edge, distance, steps)
     assert queue_of(reversed(names)) == sorted(set(names)) == names
 
 
-def test_a_full_counter_is_a_limit():
-    """Only the sequential creates fail."""
+def test_an_exhausted_counter_fails_only_sequential_creates_with_limit_error():
     log = aged(4, 2**32 - 1)
     assert log.create("/p/named").code == errors.OK
     assert log.write(NUMBERED).code == errors.LimitError.code
@@ -88,8 +91,8 @@ def test_a_full_counter_is_a_limit():
 @pytest.mark.parametrize(
     ("level", "second", "restarted"), [(3, "0000000000", ["/p"]), (4, "2147483648", [])]
 )
-def test_only_an_older_level_restarts_and_reports_it(level, second, restarted):
-    """Members of older releases apply the same entries, so their result must be kept."""
+def test_sequence_numbers_restart_at_zero_only_below_feature_level_4(level, second, restarted):
+    """Servers of older releases apply the same entries, so the results must match theirs."""
     log = aged(level, 2**31 - 1)
     batch = log.apply_all(log.command(0, requests.Multi((NUMBERED, NUMBERED))))
     assert [each[1] for each in batch.results[0].body] == ["/p/c-2147483647", f"/p/c-{second}"]
@@ -101,8 +104,10 @@ def test_only_an_older_level_restarts_and_reports_it(level, second, restarted):
     ("level", "version", "following"),
     [(3, 2**31 - 1, -(2**31)), (4, 2**31 - 1, -(2**31)), (4, -3, -2), (3, -2, -1), (4, -2, 0)],
 )
-def test_versions_wrap_and_skip_the_one_that_matches_all(level, version, following):
-    """A client that had read the version −1 overwrote the writes of others."""
+def test_versions_wrap_around_and_skip_minus_one_from_feature_level_4(level, version, following):
+    """−1 matches any version, so a client that had read it would overwrite other clients'
+    writes.
+    """
     log = aged(level, version=version)
     assert log.set("/p", b"", version).code == errors.OK
     assert log.write(requests.SetAcl("/p", OPEN, version)).code == errors.OK

@@ -60,7 +60,7 @@ def test_next_waiter_gets_a_new_token(log, end, size):
 
 
 def test_retry_after_a_restart_has_the_same_result(log):
-    """The grant is in the journal, but is no part of the reply."""
+    """The grant is recorded in the journal, but must not appear in the reply."""
     first, *_ = contend(log)
     command = log.command(first, Multi((*RELEASE, Create("/done", b"", OPEN, 0, 0))))
     applied = log.apply(command)
@@ -70,7 +70,7 @@ def test_retry_after_a_restart_has_the_same_result(log):
 
 
 def test_grant_has_the_acl_of_the_lock(log):
-    """The caller that releases needs no permission to create it."""
+    """The client that releases the lock needs no permission to create the next holder's znode."""
     contend(log, acl=(Acl(ALL, *ALICE[0]), Acl(ALL & ~CREATE, "world", "anyone")))
     log.multi(*RELEASE)
     assert log.reader.acl(HOLDER)[0] == log.reader.acl(NEXT)[0] == log.reader.acl("/l")[0]
@@ -78,7 +78,7 @@ def test_grant_has_the_acl_of_the_lock(log):
 
 
 def test_ordinary_contender_is_neither_granted_nor_skipped(log):
-    """A released client would wait for its own grant to go away."""
+    """A client of an older release does not expect a grant, and would wait for its deletion."""
     contend(log, CreateMode.EPHEMERAL_SEQUENTIAL)
     log.multi(*RELEASE)
     assert log.reader.stat(HOLDER) is None
@@ -94,8 +94,7 @@ WITHOUT_GRANT = {
 
 
 @pytest.mark.parametrize("case", WITHOUT_GRANT)
-def test_unusual_cases_are_left_to_the_waiter(log, case):
-    """The release still succeeds."""
+def test_in_unusual_cases_a_release_succeeds_without_granting_the_lock(log, case):
     contend(log)
     assert log.multi(*WITHOUT_GRANT[case]).code == 0
     assert log.reader.stat(HOLDER) is None
@@ -103,7 +102,7 @@ def test_unusual_cases_are_left_to_the_waiter(log, case):
 
 @pytest.mark.parametrize("last", [Check("/missing", -1), Create(HOLDER, b"", OPEN, 1, 0)])
 def test_lock_that_is_still_held_is_not_granted(log, last):
-    """The transaction fails, or takes the lock again."""
+    """The releasing transaction either fails or acquires the lock again."""
     first, *_ = contend(log)
     log.multi(*RELEASE, last, session=first)
     assert log.stat(HOLDER).ephemeral_owner == first

@@ -27,7 +27,7 @@ CREATES = [Create(path, b"", OPEN, 0, 0) for path in PATHS]
 
 
 def test_a_failed_long_transaction_keeps_the_earlier_writes_of_its_batch(tmp_path):
-    """It is rolled back from copies, without an undo log."""
+    """A long transaction is rolled back from copies, without an undo log."""
     log = Log(make_memory(tmp_path))
     kept = log.command(0, Create("/kept", b"1", OPEN, 0, 0))
     failing = (Set("/kept", bytes(5_000), -1), *CREATES, Delete("/kept", -1), Delete("/no", -1))
@@ -40,8 +40,8 @@ def test_a_failed_long_transaction_keeps_the_earlier_writes_of_its_batch(tmp_pat
     check_structure(log.env)
 
 
-def test_a_dropped_flush_is_completed_by_the_next(tmp_path):
-    """A record that has changed since keeps its newer value."""
+def test_an_aborted_flush_loses_no_changes(tmp_path):
+    """A record that changed during the flush keeps its newer value."""
     logs = [Log(make_memory(tmp_path)) for _ in range(2)]
     for log in logs:
         log.multi(*CREATES)
@@ -57,8 +57,8 @@ def test_a_dropped_flush_is_completed_by_the_next(tmp_path):
     assert contents(logs[0].env) == contents(logs[1].env)
 
 
-def test_a_long_revision_is_decoded_as_far_as_it_is_read(tmp_path, monkeypatch):
-    """Decoding the end of a session with 50,000 ephemeral znodes took 200 ms."""
+def test_the_changes_of_a_large_revision_are_decoded_lazily(tmp_path, monkeypatch):
+    """Decoding the deletion of a session's 50,000 ephemeral znodes at once would take 200 ms."""
     monkeypatch.setattr(history, "DECODED_BYTES", 1_000)
     log = Log(make_memory(tmp_path))
     log.multi(*CREATES)
@@ -75,8 +75,8 @@ def test_a_long_revision_is_decoded_as_far_as_it_is_read(tmp_path, monkeypatch):
     assert [it.path for it in changes] == PATHS[3:]
 
 
-def test_the_last_acl_of_a_path_that_a_transaction_deletes_twice(tmp_path):
-    """It decides who may hear of the deletion."""
+def test_last_acl_returns_the_later_acl_if_a_transaction_deletes_a_path_twice(tmp_path):
+    """That ACL decides which clients may be notified of the deletion."""
     log = Log(make_memory(tmp_path))
     log.multi(*CREATES[:2])
     acl = (Acl(ALL & ~READ, "world", "anyone"),)
@@ -86,7 +86,7 @@ def test_the_last_acl_of_a_path_that_a_transaction_deletes_twice(tmp_path):
 
 
 def test_counting_a_subtree_pauses_after_large_records(tmp_path, monkeypatch):
-    """A step was bounded by znodes alone, and a path can have 1 MiB."""
+    """A path can be 1 MiB long, so limiting only the number of znodes per step is not enough."""
     monkeypatch.setattr(quotas, "COUNTED_AT_ONCE", 100)
     log = Log(make_memory(tmp_path))
     parent = "/" + "/".join(["x" * 400] * 30)
@@ -109,15 +109,17 @@ def test_counting_a_subtree_pauses_after_large_records(tmp_path, monkeypatch):
     ("root", "is_ahead"), [("/zookeeper2", True), ("/zookeeper", False), ("/zookeeper/a", False)]
 )
 def test_only_system_subtrees_are_counted_in_one_step(root, is_ahead, monkeypatch):
-    """A quota on /zookeeper2 stalled every server while its subtree was counted."""
+    """If /zookeeper2 were taken for a system path, counting it for a quota would stall every
+    server.
+    """
     monkeypatch.setattr(quotas, "_measure", lambda *_: [None])
     steps = quotas.measure_ahead(SimpleNamespace(), f"/zookeeper/quota{root}/zookeeper_stats")
 
     assert bool(list(steps)) == is_ahead
 
 
-def test_a_closed_tree_frees_its_state_machine_without_a_collection(tmp_path):
-    """Each installed snapshot left the old one in a cycle, with all its sessions."""
+def test_closing_a_tree_frees_its_state_machine_without_garbage_collection(tmp_path):
+    """With a reference cycle, each snapshot installation would leave the old sessions in memory."""
     env = write_behind.WriteBehind(make_memory(tmp_path))
     gc.disable()
     try:
@@ -140,7 +142,7 @@ def _large_history(log, level):
 
 @pytest.mark.parametrize(("level", "records"), [(1, 1), (2, 4)])
 def test_the_history_of_one_entry_is_stored_in_bounded_records(tmp_path, level, records):
-    """One record of 60 MB stalled the server when it was written, flushed and dropped."""
+    """A single record of 60 MB would stall the server when it is written, flushed or deleted."""
     log = Log(make_memory(tmp_path))
     applied = _large_history(log, level)
 
@@ -156,7 +158,9 @@ def test_the_history_of_one_entry_is_stored_in_bounded_records(tmp_path, level, 
 
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped):
-    """Its commit cannot be divided. Dropping the flush must not count it twice in the digest."""
+    """Its commit cannot be divided into steps. An aborted flush must not count twice in
+    the digest.
+    """
     monkeypatch.setattr(write_behind, "THREAD_BYTES", 1_000_000)
     logs = [Log(make_lmdb(tmp_path / "env")), Log(make_memory(tmp_path))]
     for log in logs:
@@ -181,7 +185,7 @@ def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped)
 
 @pytest.mark.uncompiled
 def test_a_large_flush_waits_for_writeback_unless_its_caller_is_blocked(tmp_path, monkeypatch):
-    """That bounds the dirty pages. A flush of many small records counts as large."""
+    """Waiting limits the number of dirty pages. A flush of many small records counts as large."""
     monkeypatch.setattr(write_behind, "THREAD_BYTES", 500 * write_behind.RECORD_BYTES)
     log = Log(make_lmdb(tmp_path / "env"))
     log.apply(log.command(0, Multi(tuple(Create(f"/{n}", b"", OPEN, 0, 0) for n in range(200)))))
@@ -202,8 +206,10 @@ def test_a_large_flush_waits_for_writeback_unless_its_caller_is_blocked(tmp_path
 
 
 @pytest.mark.uncompiled
-def test_a_large_flush_stops_waiting_for_writeback_when_changes_collect(tmp_path, monkeypatch):
-    """Apply would stop once the next flush is due."""
+def test_a_large_flush_stops_waiting_for_writeback_when_new_changes_accumulate(
+    tmp_path, monkeypatch
+):
+    """Otherwise apply would block as soon as the next flush is due."""
     monkeypatch.setattr(write_behind, "THREAD_BYTES", 500 * write_behind.RECORD_BYTES)
     monkeypatch.setattr(write_behind, "WAITING_CHANGES_MAX", 20)
     log, committing, commit = Log(make_lmdb(tmp_path / "env")), Event(), LmdbWriteTxn.commit

@@ -25,7 +25,6 @@ PATHS = st.lists(st.sampled_from([b"/a", b"/ab", b"/" + b"a" * 200]), min_size=1
 @pytest.mark.slow
 @given(st.frozensets(PATHS), PATHS, st.integers(0))
 def test_the_innermost_quota_applies(roots, path, length):
-    """To short and to long paths."""
     roots |= {path[: 2 + length % len(path)].rstrip(b"/")}
     around = [root for root in roots if (path + b"/").startswith(root + b"/")]
 
@@ -33,8 +32,8 @@ def test_the_innermost_quota_applies(roots, path, length):
 
 
 @pytest.mark.uncompiled
-def test_the_quota_of_a_deep_path_is_found_without_its_ancestors():
-    """Slicing them out would copy 2.5 GB."""
+def test_the_quota_of_a_deep_path_is_found_without_looking_up_each_ancestor():
+    """Building the paths of all ancestors would copy 2.5 GB."""
 
     class Roots(frozenset):
         def __contains__(self, _path):
@@ -43,8 +42,7 @@ def test_the_quota_of_a_deep_path_is_found_without_its_ancestors():
     assert quota_of(Roots([b"/a", b"/a/a", b"/b"]), DEEP.encode()) == b"/a/a"
 
 
-def test_the_keys_of_long_paths():
-    """Their hashes are cached."""
+def test_keys_of_long_paths_are_correct_when_their_hashes_are_cached():
     keys = PathKeys()
     for parent, name in [(DEEP, "x"), (DEEP, "x"), (DEEP, "y"), ("", "n" * 20_000), (DEEP, "x")]:
         head, tail = (blake2b(it.encode(), digest_size=16).digest() for it in (parent, name))
@@ -53,8 +51,8 @@ def test_the_keys_of_long_paths():
 
 
 @pytest.mark.parametrize("in_multi", [False, True])
-def test_the_stored_message_of_a_failed_write_is_bounded(tmp_path, in_multi):
-    """Sixty-four of them share a record, which every reader of history loads at once."""
+def test_the_stored_error_message_of_a_failed_write_is_limited_in_length(tmp_path, in_multi):
+    """64 results share a journal record, which every reader of history loads as a whole."""
     log, write = Log(make_memory(tmp_path)), Delete(DEEP + "/end", -1)
 
     log.apply_all(commands.raise_feature_level(2))
@@ -67,8 +65,8 @@ def test_the_stored_message_of_a_failed_write_is_bounded(tmp_path, in_multi):
     assert "…" in message
 
 
-def test_a_shortened_message_has_no_figures(tmp_path):
-    """Anybody could create a readable znode at the shortened path of a protected one."""
+def test_a_shortened_error_message_does_not_reveal_version_numbers(tmp_path):
+    """Any client could create a readable znode at the shortened path of a protected znode."""
     log = Log(make_memory(tmp_path))
     log.apply_all(commands.raise_feature_level(2))
     message = LEVEL_2.message_of(ValueError(f"/{'x' * 30_000} has version 7, not 3"))
@@ -79,14 +77,18 @@ def test_a_shortened_message_has_no_figures(tmp_path):
     assert visible_error(log.reader.quick_last_acl, message, ()) == f"{path} has another version"
 
 
-def test_feature_level_1_stores_messages_whole():
-    """As release 0.1.0 does, or the replicas of a mixed cluster would differ."""
+def test_feature_level_1_does_not_shorten_error_messages():
+    """Release 0.1.0 stores them in full, so the replicas of a mixed cluster would otherwise
+    diverge.
+    """
     assert LEVEL_1.message_of(ValueError(DEEP)) == DEEP
 
 
 @pytest.mark.uncompiled
-def test_a_walk_continues_after_a_deep_path_that_does_not_exist(tmp_path, monkeypatch):
-    """It kept every ancestor of the cursor: 14 GB for one URL of 256 KiB."""
+def test_resuming_a_listing_after_a_deep_missing_path_visits_only_existing_ancestors(
+    tmp_path, monkeypatch
+):
+    """Keeping every ancestor of the cursor would use 14 GB for one URL of 256 KiB."""
     log, opened, children = Log(make_memory(tmp_path)), [], TreeReader._children
     for path in ("/a", "/a/a", "/a/b"):
         log.create(path)

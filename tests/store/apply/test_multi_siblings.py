@@ -19,7 +19,9 @@ def _create(path, mode=CreateMode.PERSISTENT):
 
 
 def test_later_operations_see_the_parents_counters(log):
-    """They number sequential names, and decide comparisons and whether a znode is empty."""
+    """Sequential names, comparisons and the check that a znode is empty depend on those
+    counters.
+    """
     names = [f"/d/{number:010}" for number in range(3)]
 
     applied = log.multi(
@@ -43,7 +45,7 @@ def test_later_operations_see_the_parents_counters(log):
         ([SetAcl("/", (Acl(0, "world", "anyone"),), -1), _create("/e")], NoAuthError),
     ],
 )
-def test_a_failure_after_siblings_leaves_the_parent_unchanged(log, rest, error):
+def test_a_transaction_that_fails_after_creating_siblings_changes_no_znode(log, rest, error):
     """The permission to create a child does not carry over to another operation."""
     log.create("/d", acl=(Acl(CREATE, "world", "anyone"),))
     before = contents(log.env)["nodes"]
@@ -55,7 +57,7 @@ def test_a_failure_after_siblings_leaves_the_parent_unchanged(log, rest, error):
 
 
 def test_a_new_quota_counts_the_children_created_just_before_it(log):
-    """The count descends only into znodes whose records say that they have children."""
+    """Counting descends only into znodes whose stored child count is not zero."""
     stats = f"{QUOTA}/d/zookeeper_stats"
 
     log.multi(*map(_create, (f"{QUOTA}/d", "/d", "/d/e", "/d/e/a", "/d/e/b", stats)))

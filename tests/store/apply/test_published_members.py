@@ -1,4 +1,4 @@
-"""What /zookeeper/config says, and when."""
+"""The contents of /zookeeper/config, and when they change."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ def member(number: int, client: str, role: MemberRole = MemberRole.VOTER, peer: 
 
 
 def configure(log: Log, *members: Member) -> None:
-    """A membership is applied."""
+    """Apply a membership entry."""
     log.apply_all(Membership(members).encode(), kind=EntryKind.CONFIG)
 
 
 def published(log: Log) -> str:
-    """The node's data."""
+    """The data of /zookeeper/config."""
     found = log.reader.get(PATH)
     assert found is not None
     return found[0].decode()
 
 
 def test_the_first_membership_is_published(log: Log) -> None:
-    """A founded cluster's log begins with its membership; every role has ZooKeeper's name."""
+    """A new cluster's log begins with its membership. Roles are listed under ZooKeeper's names."""
     configure(
         log,
         member(1, "a.example:2181"),
@@ -53,15 +53,15 @@ def test_the_first_membership_is_published(log: Log) -> None:
     )
 
 
-def test_the_two_ports_of_a_server_differ(log: Log) -> None:
-    """The election port, which nothing listens on, stays in range beside the last port there is."""
+def test_the_election_port_stays_in_range_if_the_peer_port_is_65535(log: Log) -> None:
+    """The election port is only listed; no server listens on it."""
     configure(log, member(1, "a:1", peer="10.0.0.1:65535"))
 
     assert published(log).startswith("server.1=10.0.0.1:65535:65534:participant;a:1\n")
 
 
-def test_a_change_of_members_is_a_change_of_data(log: Log) -> None:
-    """Version, mzxid, history and watchers follow; the version is the revision in hexadecimal."""
+def test_a_membership_change_updates_the_config_znodes_data_stat_and_history(log: Log) -> None:
+    """The version in the data is the revision in hexadecimal."""
     configure(log, member(1, "a:1"))
     log.skip_to(29)
     change = log.apply_all(
@@ -78,8 +78,10 @@ def test_a_change_of_members_is_a_change_of_data(log: Log) -> None:
     assert published(log).endswith("1e")
 
 
-def test_the_same_servers_are_no_change(log: Log) -> None:
-    """A joint membership and the one that follows it list the same: watchers hear it once."""
+def test_a_membership_with_the_same_servers_does_not_change_the_config_znode(log: Log) -> None:
+    """A joint membership and the next one list the same servers, and watches must fire
+    only once.
+    """
     one, two = member(1, "a:1"), member(2, "b:2")
     log.apply_all(Membership((one, two), (one,)).encode(), kind=EntryKind.CONFIG)
     again = log.apply_all(Membership((one, two)).encode(), kind=EntryKind.CONFIG)
@@ -105,10 +107,10 @@ def test_the_same_servers_are_no_change(log: Log) -> None:
         ("a:1", "0.0.0.0:7000"),
     ],
 )
-def test_nothing_is_published_unless_every_address_can_be_dialled(
+def test_nothing_is_published_if_any_address_is_invalid_or_a_wildcard(
     log: Log, client: str, peer: str
 ) -> None:
-    """Curator would replace its servers by what it cannot reach."""
+    """Curator would replace its server list with addresses that it cannot connect to."""
     bad = member(2, client, peer=peer)
     configure(log, member(1, "a:1"), bad)
     assert log.stat(PATH).version == 0
@@ -120,8 +122,8 @@ def test_nothing_is_published_unless_every_address_can_be_dialled(
     assert log.stat(PATH).version == 2
 
 
-def test_clients_read_it_and_only_super_writes_it(log: Log) -> None:
-    """What somebody wrote there is replaced by the next change of members."""
+def test_the_config_znode_is_read_only_except_for_the_superuser(log: Log) -> None:
+    """The next membership entry overwrites the superuser's data."""
     configure(log, member(1, "a:1"))
     acl = log.reader.acl(PATH)
     assert acl is not None
@@ -133,8 +135,8 @@ def test_clients_read_it_and_only_super_writes_it(log: Log) -> None:
     assert published(log).endswith("version=4")
 
 
-def test_a_long_acl_does_not_stop_a_change_of_members(log: Log) -> None:
-    """The server's own write cannot pause to load it."""
+def test_a_membership_is_published_even_if_the_config_znode_has_a_long_acl(log: Log) -> None:
+    """This internal write cannot pause to load the ACL."""
     acl = tuple(Acl(READ, "digest", f"reader-{n}:{'x' * 400}") for n in range(30))
     assert log.write(requests.SetAcl(PATH, acl, -1), who=(SUPER,)).code == 0
 
@@ -143,8 +145,7 @@ def test_a_long_acl_does_not_stop_a_change_of_members(log: Log) -> None:
     assert published(log).startswith("server.1=")
 
 
-def test_batches_do_not_matter() -> None:
-    """Between writes of one batch, or each entry in its own."""
+def test_memberships_give_the_same_state_in_one_batch_or_in_separate_batches() -> None:
     members = [Membership((member(1, "a:1"),)).encode(), Membership((member(1, "b:1"),)).encode()]
     logs = [Log(MemoryEnvironment()), Log(MemoryEnvironment())]
     for made in logs:
@@ -158,13 +159,12 @@ def test_batches_do_not_matter() -> None:
     assert contents(logs[0].env) == contents(logs[1].env)
 
 
-def test_a_membership_that_does_not_decode_is_damage(log: Log) -> None:
-    """Never skipped."""
+def test_an_undecodable_membership_raises_corruption_error(log: Log) -> None:
     with pytest.raises(CorruptionError):
         log.apply_all(b"nonsense", kind=EntryKind.CONFIG)
 
 
-def test_one_member_withholds_every_client_address(log):
+def test_no_client_address_is_published_if_one_member_disables_publish_client(log):
     """With a partial list, Curator would stop using the other servers."""
     configure(log, member(1, "a:1"), replace(member(2, "b:2"), publish_client=False))
 

@@ -1,4 +1,4 @@
-"""Quotas: what is counted, what is refused, in which order, and that every member agrees."""
+"""Quotas: usage counting, limits, the order of errors, and equal results on every replica."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def stats_path(path: str) -> str:
 # --- counting ---
 
 
-def test_what_is_there_is_counted_when_the_quota_is_set(log: Log) -> None:
-    """The root of the subtree counts, its neighbours and their bytes do not."""
+def test_setting_a_quota_counts_the_existing_subtree(log: Log) -> None:
+    """The subtree's root is counted, and its siblings are not."""
     log.create("/a", b"12345")
     log.create("/a/b", b"x" * (INLINE_DATA_BYTES_MAX + 1))
     log.create("/a/b/c", b"1")
@@ -54,8 +54,7 @@ def test_what_is_there_is_counted_when_the_quota_is_set(log: Log) -> None:
     assert stats(log, "/a") == b"count=3,bytes=1031"
 
 
-def test_what_is_counted_includes_the_batch_itself(log: Log) -> None:
-    """Nodes made, changed and deleted by entries before it, in one batch and in one transaction."""
+def test_a_new_quota_counts_earlier_writes_of_the_same_transaction(log: Log) -> None:
     log.create("/a")
     log.create("/a/old", b"123")
     log.create("/a/gone", b"123")
@@ -74,7 +73,7 @@ def test_what_is_counted_includes_the_batch_itself(log: Log) -> None:
 
 
 def test_every_kind_of_write_is_counted(log: Log) -> None:
-    """Creates of every kind, sets, deletes, and the ends of sessions and of lives."""
+    """This includes deletions caused by a closed session or an expired TTL."""
     session = log.open_session()
     log.create("/a")
     limit(log, "/a", UNLIMITED)
@@ -99,8 +98,8 @@ def test_every_kind_of_write_is_counted(log: Log) -> None:
     assert stats(log, "/a") == b"count=2,bytes=1"
 
 
-def test_counting_leaves_no_trace_on_the_stats_node(log: Log) -> None:
-    """Version, revision, history and events are those of clients; the length is true."""
+def test_counting_changes_only_the_data_and_length_of_the_stats_node(log: Log) -> None:
+    """Its version, revision, history and watch events reflect only writes by clients."""
     log.create("/a")
     limit(log, "/a", UNLIMITED)
     path = stats_path("/a")
@@ -113,8 +112,8 @@ def test_counting_leaves_no_trace_on_the_stats_node(log: Log) -> None:
     assert len(changes_of(log.reader, path)) == 1
 
 
-def test_the_innermost_quota_counts(log: Log) -> None:
-    """As in ZooKeeper, whose tools do not nest them."""
+def test_a_write_counts_only_towards_the_innermost_quota(log: Log) -> None:
+    """ZooKeeper does the same, although its tools do not create nested quotas."""
     log.create("/a")
     log.create("/a/b")
     limit(log, "/a", UNLIMITED)
@@ -126,8 +125,8 @@ def test_the_innermost_quota_counts(log: Log) -> None:
     assert stats(log, "/a/b") == b"count=2,bytes=0"
 
 
-def test_a_quota_that_is_gone_counts_nothing(log: Log) -> None:
-    """Without limits the stats stand still; with new ones they go on; new stats count afresh."""
+def test_usage_is_counted_only_while_the_limits_and_stats_nodes_exist(log: Log) -> None:
+    """A new limits node resumes from the old numbers, and a new stats node recounts the subtree."""
     log.create("/a")
     limit(log, "/a", b"count=1,bytes=-1=;countHardLimit=1")
     log.delete(f"{QUOTA}/a/zookeeper_limits")
@@ -143,7 +142,7 @@ def test_a_quota_that_is_gone_counts_nothing(log: Log) -> None:
     assert stats(log, "/a") == b"count=4,bytes=0"
 
 
-def test_the_root_and_the_systems_own_nodes_are_never_limited(log: Log) -> None:
+def test_quotas_on_the_root_and_on_the_zookeeper_subtree_are_ignored(log: Log) -> None:
     """A quota on / would stop the cluster from publishing its members."""
     log.create(f"{QUOTA}/zookeeper_limits", b"countHardLimit=0")
     log.create(f"{QUOTA}/zookeeper_stats", b"count=0,bytes=0")
@@ -156,8 +155,7 @@ def test_the_root_and_the_systems_own_nodes_are_never_limited(log: Log) -> None:
 # --- limits ---
 
 
-def test_hard_limits_refuse(log: Log) -> None:
-    """Creates by both, sets by the bytes; what is refused counts nothing."""
+def test_writes_that_exceed_a_hard_limit_are_rejected_and_not_counted(log: Log) -> None:
     log.create("/a")
     limit(log, "/a", b"count=-1,bytes=-1=;byteHardLimit=10;countHardLimit=3")
     assert log.create("/a/b", b"12345").code == 0
@@ -175,8 +173,8 @@ def test_hard_limits_refuse(log: Log) -> None:
     assert log.create("/b", b"x" * 99).code == 0
 
 
-def test_soft_limits_are_reported_only(log: Log) -> None:
-    """One message for each quota and batch; a hard limit takes the place of the soft one."""
+def test_a_write_that_exceeds_a_soft_limit_succeeds_and_is_reported(log: Log) -> None:
+    """A batch reports one message per quota. A hard limit takes precedence over the soft limit."""
     log.create("/a")
     limit(log, "/a", b"count=1,bytes=1=;byteHardLimit=9")
 
@@ -192,8 +190,10 @@ def test_soft_limits_are_reported_only(log: Log) -> None:
     assert create("/b", b"").over_quota == {}
 
 
-def test_a_quota_that_is_passed_refuses_until_something_is_deleted(log: Log) -> None:
-    """As in ZooKeeper, even a smaller value; the same length changes nothing and passes."""
+def test_an_exceeded_quota_rejects_a_smaller_value_but_allows_deletes(log: Log) -> None:
+    """ZooKeeper does the same. A value of the same length leaves the usage unchanged and is
+    accepted.
+    """
     log.create("/a")
     log.create("/a/b", b"123456789")
     limit(log, "/a", b"byteHardLimit=3,countHardLimit=1")
@@ -225,8 +225,9 @@ def test_a_quota_that_is_passed_refuses_until_something_is_deleted(log: Log) -> 
         (b"", False),
     ],
 )
-def test_anything_may_stand_in_a_limits_node(log: Log, text: bytes, is_limited: bool) -> None:
-    """What is no number is no limit."""
+def test_a_limits_node_accepts_any_data_and_malformed_limits_are_ignored(
+    log: Log, text: bytes, is_limited: bool
+) -> None:
     log.create("/a")
     limit(log, "/a", b"")
     log.set(f"{QUOTA}/a/zookeeper_limits", text)
@@ -237,8 +238,8 @@ def test_anything_may_stand_in_a_limits_node(log: Log, text: bytes, is_limited: 
 @pytest.mark.parametrize(
     "text", [b"", b"nonsense", b"count=,bytes=", b"x" * 5_000, b"count=9" * 500]
 )
-def test_anything_may_stand_in_a_stats_node(log: Log, text: bytes) -> None:
-    """A client may overwrite it: counting goes on from what reads as a number, else from −1."""
+def test_counting_continues_after_a_client_overwrites_the_stats_node(log: Log, text: bytes) -> None:
+    """It continues from the numbers that can be parsed, and otherwise from −1."""
     log.create("/a")
     limit(log, "/a", UNLIMITED, stats=text)
     assert stats(log, "/a") == b"count=1,bytes=0"
@@ -280,8 +281,10 @@ def _permission(log: Log) -> int:
         (_permission, NoAuthError.code),
     ],
 )
-def test_the_order_of_refusals(log: Log, attempt: Callable[[Log], int], code: int) -> None:
-    """Create: behind all other refusals; set: behind the ACL, before the version."""
+def test_precedence_of_quota_exceeded_among_other_errors(
+    log: Log, attempt: Callable[[Log], int], code: int
+) -> None:
+    """A create checks the quota last. A set checks it after the ACL and before the version."""
     session = log.open_session()
     log.create("/a")
     log.create("/a/closed", acl=(Acl(READ, "world", "anyone"),))
@@ -293,7 +296,7 @@ def test_the_order_of_refusals(log: Log, attempt: Callable[[Log], int], code: in
 
 
 def test_a_transaction_that_fails_leaves_counts_and_limits_as_they_were(log: Log) -> None:
-    """Its own writes count for its later operations; a quota it made or removed is forgotten."""
+    """Within the transaction, earlier operations count towards the limit for later ones."""
     log.create("/a")
     log.create("/b")
     log.create(f"{QUOTA}/b")
@@ -320,8 +323,7 @@ def test_a_transaction_that_fails_leaves_counts_and_limits_as_they_were(log: Log
     assert [log.create(f"/a/{n}").code for n in range(3)] == [0, 0, QuotaExceededError.code]
 
 
-def test_quotas_are_found_again_after_a_restart(log: Log) -> None:
-    """From the tree: deep ones too, and only those that have limits."""
+def test_quotas_are_reloaded_from_the_tree_after_a_restart(log: Log) -> None:
     log.create("/a")
     log.create("/a/b")
     limit(log, "/a/b", b"countHardLimit=2")
@@ -353,10 +355,10 @@ _WRITES = st.one_of(
     at=st.integers(0, 25),
     size=st.integers(1, 9),
 )
-def test_the_stats_are_always_what_is_there(
+def test_the_stats_match_the_subtree_after_random_writes(
     writes: list[requests.Write | list[requests.Operation]], at: int, size: int
 ) -> None:
-    """Whenever the quota was set, however batches were cut; other batches leave equal records."""
+    """The result does not depend on when the quota is set or on how the entries are batched."""
     env = MemoryEnvironment()
     log = Log(env)
     setup: list[requests.Write] = [
@@ -382,8 +384,9 @@ def test_the_stats_are_always_what_is_there(
 
 
 @pytest.mark.parametrize("when", ["count", "load"])
-def test_damage_is_found_where_nodes_are_counted_and_quotas_looked_for(log: Log, when: str) -> None:
-    """Every record that is read is checked first."""
+def test_a_corrupt_record_is_detected_when_counting_a_subtree_or_loading_quotas(
+    log: Log, when: str
+) -> None:
     log.create("/a")
     path = b"/a/b" if when == "count" else b"/quota/a"
     log.create("/a/b")

@@ -26,8 +26,7 @@ def reap(log: Log, path: str) -> int:
     return log.apply(commands.reap_node(path, stat.mzxid, stat.pzxid)).code
 
 
-def test_a_ttl_node_is_due_after_its_last_write(log: Log) -> None:
-    """A write starts the time again; the oldest deadline comes first."""
+def test_a_write_restarts_the_ttl_and_expired_nodes_are_listed_by_deadline(log: Log) -> None:
     ttl(log, "/a", 100)
     ttl(log, "/b", 50)
     assert due(log, 49) == []
@@ -40,8 +39,8 @@ def test_a_ttl_node_is_due_after_its_last_write(log: Log) -> None:
     assert due(log, 80) == ["/b"]
 
 
-def test_a_ttl_node_with_children_is_never_due(log: Log) -> None:
-    """Its time runs on meanwhile: without the last child it may be due at once."""
+def test_a_ttl_node_does_not_expire_while_it_has_children(log: Log) -> None:
+    """The TTL keeps running, so the node may expire as soon as its last child is deleted."""
     ttl(log, "/a", 10)
     log.create("/a/b")
     log.now_ms = 50
@@ -52,8 +51,7 @@ def test_a_ttl_node_with_children_is_never_due(log: Log) -> None:
     assert due(log, 60) == ["/a"]
 
 
-def test_a_container_is_due_once_it_has_lost_its_last_child(log: Log) -> None:
-    """Not before it ever had one, not while it has any."""
+def test_a_container_can_be_reaped_only_after_its_last_child_is_deleted(log: Log) -> None:
     log.create("/c", mode=CreateMode.CONTAINER)
     assert due(log, 10**6) == []
     log.create("/c/1")
@@ -67,7 +65,6 @@ def test_a_container_is_due_once_it_has_lost_its_last_child(log: Log) -> None:
 
 
 def test_reaping_deletes_the_node(log: Log) -> None:
-    """As any delete: a change, history, the parent's counts."""
     ttl(log, "/a", 10)
     stat = log.stat("/a")
     log.now_ms = 10
@@ -80,8 +77,7 @@ def test_reaping_deletes_the_node(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_reaping_is_void_if_the_node_has_changed(log: Log) -> None:
-    """Written, given a child, not due any more, gone, or no such kind of node."""
+def test_reaping_fails_if_the_node_has_changed_or_is_not_eligible(log: Log) -> None:
     ttl(log, "/a", 10)
     stale = log.stat("/a")
     log.now_ms = 9
@@ -102,8 +98,7 @@ def test_reaping_is_void_if_the_node_has_changed(log: Log) -> None:
     assert reap(log, "/plain") == BadVersionError.code
 
 
-def test_large_data_keeps_the_time_to_live(log: Log) -> None:
-    """Data moves apart and back; the deadline follows the writes."""
+def test_the_ttl_is_kept_when_data_moves_between_inline_and_blob_storage(log: Log) -> None:
     ttl(log, "/a", 10)
     for now_ms, size in ((5, 5_000), (6, 3), (7, 2_000)):
         log.now_ms = now_ms
@@ -116,8 +111,7 @@ def test_large_data_keeps_the_time_to_live(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_a_deleted_node_is_no_candidate(log: Log) -> None:
-    """Deleting leaves no entry behind, with or without large data."""
+def test_a_deleted_ttl_node_is_not_listed_for_reaping(log: Log) -> None:
     ttl(log, "/a", 10)
     log.set("/a", b"x" * 2_000)
     log.delete("/a")

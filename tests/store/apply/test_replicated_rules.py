@@ -17,8 +17,12 @@ __all__ = ["log"]
 
 
 @pytest.mark.parametrize(("later", "is_granted"), [(512, True), (513, False)])
-def test_a_release_grants_the_lock_only_if_few_children_were_created_since(log, later, is_granted):
-    """The limit belongs to feature level 3. ``later`` includes the holder and the waiter."""
+def test_a_released_lock_is_granted_only_within_512_creates_of_the_holders_entry(
+    log, later, is_granted
+):
+    """The limit belongs to feature level 3. ``later`` counts the children created after the
+    holder's queue entry, including the znode ``holder`` and the waiter's entry.
+    """
     log.apply(commands.raise_feature_level(3))
     log.create("/l")
     holder, waiter = log.open_session(), log.open_session()

@@ -35,7 +35,7 @@ def _populated():
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_a_session_end_equals_single_deletes(is_flushed):
+def test_closing_a_session_has_the_same_effect_as_deleting_each_ephemeral(is_flushed):
     """This includes the parents' counters, their expiry, the quota's usage and the history."""
     (closed, session), (deleted, _) = _populated(), _populated()
     if is_flushed:

@@ -1,8 +1,8 @@
-"""The state machine against the reference model, over both environments.
+"""The state machine is compared with a reference model, in memory and on LMDB.
 
-Rules append entries to a log; ``apply`` cuts it into batches anywhere; in the middle of a batch the
-disk fails or the process is killed. Tree, history, sessions and digest are compared after every
-batch. In the end the same log is applied again in other batches: every record must be equal.
+Rules append entries to a log, apply it in batches of random size, and make the disk fail or kill
+the process during a flush. Tree, history, sessions and digest are compared after every batch. At
+the end, the log is applied again with other batch sizes and must give equal records.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ LIMITS = ApplyLimits(history_entries=100, results_after_end_ms=500, writes_in_fl
 
 
 def told(applied: Applied) -> tuple[Any, ...]:
-    """An outcome without its words: of an error the code and a transaction's codes alone."""
+    """A result without its error message, for comparison with the model."""
     body = applied.body
     if applied.code == TransactionError.code:
         body = body[1:]
@@ -137,7 +137,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
 
     @rule(pick=PICKS, nonce=st.sampled_from((b"1", b"2")), restart=st.booleans())
     def attach(self, pick: int, nonce: bytes, restart: bool) -> None:
-        """A client comes back on another node, perhaps twice with the same attempt."""
+        """A client reconnects to another server, possibly repeating the same attempt."""
         session = self.session(pick)[0]
         self.append(commands.attach_session(session, nonce, 2_000, "x:1", restart_seq=restart))
 
@@ -205,7 +205,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
 
     @rule(pick=PICKS)
     def close(self, pick: int) -> None:
-        """A client says goodbye."""
+        """A client closes its session."""
         self.append(commands.close_session(*self.session(pick)))
 
     @rule(pick=PICKS, off=st.sampled_from((0, 0, -1)))
@@ -223,12 +223,12 @@ class TreeAgainstModel(RuleBasedStateMachine):
 
     @rule(ms=st.sampled_from((1, 60, 600, 6_000)))
     def time_passes(self, ms: int) -> None:
-        """The leader's clock moves on."""
+        """The leader's clock advances."""
         self.now_ms += ms
 
     @rule(pick=st.integers(0, 3), stale=st.sampled_from((False, False, True)))
     def reap(self, pick: int, stale: bool) -> None:
-        """The leader proposes to reap a node: one that may not be reaped, or as it was earlier."""
+        """The leader proposes to reap a node, possibly an ineligible one or with a stale mzxid."""
         lifetimes = self.tree.lifetimes.items()
         special = sorted(path for path, (container, ttl_ms, _) in lifetimes if container or ttl_ms)
         path = ([*special, "/a", "/none"] * 2)[pick]
@@ -238,7 +238,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
 
     @rule(count=st.sampled_from((1, 10, 63, 300, 1_100)))
     def skip(self, count: int) -> None:
-        """Entries that are no commands: brings ends of blocks and folds near."""
+        """Append no-ops, to reach the end of a journal block or a session checkpoint sooner."""
         for _ in range(count):
             self.log.append((EntryKind.NOOP, b""))
             self.model.append(EntryKind.NOOP, b"")
@@ -250,7 +250,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         stats=st.sampled_from(STATS_TEXTS),
     )
     def limit(self, pick: int, root: str, limits: bytes, stats: bytes) -> None:
-        """A quota is set or replaced, perhaps with stats of the client's own."""
+        """A quota is set or replaced, possibly with stats supplied by the client."""
         quota_path, operations = "/zookeeper/quota", list[requests.Operation]()
         for name in (*root.split("/")[1:], "zookeeper_limits", "zookeeper_stats"):
             path = f"{quota_path}/{name}"
@@ -297,12 +297,12 @@ class TreeAgainstModel(RuleBasedStateMachine):
 
     @rule()
     def flush_tree(self) -> None:
-        """What has gathered is written."""
+        """Flush the applied changes."""
         self.machine.flush_tree()
 
     @rule(left=st.integers(0, 40), killed=st.booleans())
     def fail(self, left: int, killed: bool) -> None:
-        """The disk fails at some write of a fold, or the process is killed there or before."""
+        """The disk fails during a flush, and the process may then be killed."""
         before = self.sessions()
         self.engine.left = left
         with suppress(StorageError):
@@ -313,7 +313,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
             self.reopen()
 
     def reopen(self) -> None:
-        """Load everything from the engine; the log brings what was not folded."""
+        """Load the stored state, then replay the entries that were not flushed."""
         before, applied = self.sessions(), self.machine.applied_index
         self.reader.close()
         self.engine = FailingEnvironment(self.reopened())
@@ -332,7 +332,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         return slices_of(start + 1, self.log[start:stop])
 
     def take(self, batch: AppliedBatch) -> None:
-        """Keep what a batch did."""
+        """Record the results and changes of a batch."""
         assert (batch.first, batch.last) == (self.applied + 1, self.machine.applied_index)
         self.applied = batch.last
         self.told.extend(told(applied) for applied in batch.results)
@@ -340,7 +340,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         self.reader.refresh()
 
     def sessions(self) -> list[Any]:
-        """Everything the session table says."""
+        """All rows of the session table."""
         table = self.machine.sessions
         return [table.get(session) for session in table.ids()]
 

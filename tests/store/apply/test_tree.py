@@ -38,14 +38,12 @@ def test_an_empty_tree_has_the_root_and_the_reserved_nodes(log: Log) -> None:
 
 
 def test_two_empty_trees_are_equal() -> None:
-    """The first initialisation depends on nothing."""
     first, second = MemoryEnvironment(), MemoryEnvironment()
     assert Log(first).machine.digest == Log(second).machine.digest
     assert contents(first) == contents(second)
 
 
-def test_create_stamps_the_node_and_counts_in_the_parent(log: Log) -> None:
-    """Czxid = mzxid = pzxid = the revision; the parent's cversion, count and pzxid move."""
+def test_create_initialises_the_stat_and_updates_the_parents_stat(log: Log) -> None:
     log.now_ms = 7
     created = log.create("/a", b"hello")
     path, stat = created.body
@@ -55,8 +53,7 @@ def test_create_stamps_the_node_and_counts_in_the_parent(log: Log) -> None:
     assert log.stat("/") == Stat(0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 1)
 
 
-def test_set_moves_mzxid_mtime_and_version_only(log: Log) -> None:
-    """czxid, ctime, cversion, pzxid and the parent stay."""
+def test_set_changes_only_data_length_mzxid_mtime_and_version_in_the_stat(log: Log) -> None:
     log.create("/a", b"1")
     log.create("/a/b")
     before, parent = log.stat("/a"), log.stat("/")
@@ -69,8 +66,8 @@ def test_set_moves_mzxid_mtime_and_version_only(log: Log) -> None:
     assert log.reader.get("/a") == (b"three", stat)
 
 
-def test_delete_counts_in_cversion_and_moves_pzxid(log: Log) -> None:
-    """The client's cversion is 2 × creations − children, so that a delete adds one too."""
+def test_delete_increments_the_parents_cversion_and_updates_its_pzxid(log: Log) -> None:
+    """The reported cversion is 2 × creates − children, so a delete also adds one."""
     log.create("/a")
     log.create("/a/b")
     log.create("/a/c")
@@ -81,8 +78,7 @@ def test_delete_counts_in_cversion_and_moves_pzxid(log: Log) -> None:
     assert log.reader.get("/a/b") is None
 
 
-def test_set_acl_moves_aversion_only(log: Log) -> None:
-    """Neither mzxid nor version nor mtime changes with the ACL."""
+def test_set_acl_changes_only_aversion_in_the_stat(log: Log) -> None:
     log.create("/a", b"1")
     before = log.stat("/a")
     log.now_ms = 50
@@ -94,8 +90,7 @@ def test_set_acl_moves_aversion_only(log: Log) -> None:
     assert found[0] == READ_ONLY
 
 
-def test_a_grandchild_does_not_move_pzxid(log: Log) -> None:
-    """Pzxid moves when a child comes or goes, not for anything below it."""
+def test_creating_a_grandchild_or_setting_a_child_does_not_change_pzxid(log: Log) -> None:
     log.create("/a")
     log.create("/a/b")
     log.create("/a/b/c")
@@ -143,7 +138,7 @@ def test_a_grandchild_does_not_move_pzxid(log: Log) -> None:
 def test_the_first_error_in_zookeepers_order_wins(
     log: Log, request_: requests.Write, error: type[errors.RequestError]
 ) -> None:
-    """Each request breaks the rule named and often later ones too; nothing is changed."""
+    """Many of the requests break several rules. A rejected request changes no znode."""
     log.create("/taken")
     log.create("/parent")
     log.create("/parent/child")
@@ -166,7 +161,7 @@ def test_the_first_error_in_zookeepers_order_wins(
 def test_each_operation_needs_its_permission(
     log: Log, permission: int, request_: requests.Write
 ) -> None:
-    """The one permission suffices, the four others do not; delete asks the parent."""
+    """That permission suffices and the four others do not. A delete checks the parent's ACL."""
     for held, expected in ((permission, 0), (ALL & ~permission, errors.NoAuthError.code)):
         log.create("/a", acl=(Acl(held, *ALICE), Acl(CREATE | DELETE, *BOB)))
         log.create("/a/b", acl=READ_ONLY, who=(BOB,))
@@ -176,16 +171,14 @@ def test_each_operation_needs_its_permission(
         assert log.delete("/a").code == 0
 
 
-def test_super_may_do_everything(log: Log) -> None:
-    """An identity of scheme super passes every ACL."""
+def test_the_super_identity_can_set_data_without_write_permission(log: Log) -> None:
     log.create("/a", acl=(Acl(READ, *ALICE),))
     assert log.write(requests.Set("/a", b"2", -1), who=(BOB,)).code == errors.NoAuthError.code
     assert log.write(requests.Set("/a", b"2", -1), who=(("super", ""),)).code == 0
 
 
 @pytest.mark.uncompiled
-def test_doubled_acl_entries_are_kept_once(log: Log) -> None:
-    """Duplicates are removed; an ACL that is open after that is stored as the open one."""
+def test_duplicate_acl_entries_are_removed(log: Log) -> None:
     log.create("/a", acl=(*READ_ONLY, *READ_ONLY, Acl(ALL, *ALICE)))
     log.create("/b", acl=OPEN * 2)
     found, opened = log.reader.acl("/a"), log.reader.acl("/b")
@@ -196,7 +189,9 @@ def test_doubled_acl_entries_are_kept_once(log: Log) -> None:
 
 
 def test_sequential_names_follow_the_creation_counter(log: Log) -> None:
-    """Ten digits of the number of children ever created; deletes and others count as they do."""
+    """The suffix is the number of children ever created, including deleted and
+    non-sequential ones.
+    """
     log.create("/q")
     assert log.create("/q/n-", mode=CreateMode.PERSISTENT_SEQUENTIAL).body[0] == "/q/n-0000000000"
     log.create("/q/other")
@@ -206,7 +201,6 @@ def test_sequential_names_follow_the_creation_counter(log: Log) -> None:
 
 
 def test_ephemerals_belong_to_their_session_and_have_no_children(log: Log) -> None:
-    """The owner is in the Stat and in the session's list; a child is refused."""
     session = log.open_session()
     log.create("/e", mode=CreateMode.EPHEMERAL, session=session)
     assert log.stat("/e").ephemeral_owner == session
@@ -215,8 +209,7 @@ def test_ephemerals_belong_to_their_session_and_have_no_children(log: Log) -> No
     assert refused.code == errors.NoChildrenForEphemeralsError.code
 
 
-def test_a_session_has_a_most_of_ephemerals() -> None:
-    """One more than the limit is refused; after a delete there is room again."""
+def test_a_session_cannot_exceed_its_limit_of_ephemerals() -> None:
     log = Log(MemoryEnvironment(), ApplyLimits(ephemerals_per_session=2))
     session = log.open_session()
 
@@ -228,16 +221,16 @@ def test_a_session_has_a_most_of_ephemerals() -> None:
     assert one_more() == 0
 
 
-def test_container_and_ttl_nodes_show_no_owner(log: Log) -> None:
-    """The Stat of special nodes says 0, as ZooKeeper's clients have always seen."""
+def test_container_and_ttl_nodes_have_ephemeral_owner_zero(log: Log) -> None:
+    """ZooKeeper reports the same value to its clients."""
     log.create("/c", mode=CreateMode.CONTAINER)
     log.create("/t", mode=CreateMode.PERSISTENT_TTL, ttl_ms=5)
     assert log.stat("/c").ephemeral_owner == log.stat("/t").ephemeral_owner == 0
 
 
 @pytest.mark.parametrize("size", [INLINE_DATA_BYTES_MAX, INLINE_DATA_BYTES_MAX + 1, DATA_BYTES_MAX])
-def test_large_data_is_read_back_and_reported(log: Log, size: int) -> None:
-    """Data above 1 KiB lies apart; replies, changes and history do not show it."""
+def test_large_data_is_returned_by_reads_changes_and_history(log: Log, size: int) -> None:
+    """Data above 1 KiB is stored separately, in the table ``blobs``."""
     old, new = b"o" * size, b"n" * size
     log.create("/a", old)
     batch = log.apply_all(log.command(0, requests.Set("/a", new, -1)))
@@ -251,8 +244,8 @@ def test_large_data_is_read_back_and_reported(log: Log, size: int) -> None:
     assert apart == (0 if size <= INLINE_DATA_BYTES_MAX else 2)
 
 
-def test_a_child_does_not_rewrite_its_parents_large_data(log: Log) -> None:
-    """The parent's record stays small whatever its data."""
+def test_creating_a_child_does_not_rewrite_the_parents_large_data(log: Log) -> None:
+    """The parent's record stays small because it does not contain the data."""
     log.create("/a", b"x" * 100_000)
     log.create("/a/b")
     assert max(len(record) for record in contents(log.env)["nodes"].values()) < 200
@@ -261,8 +254,7 @@ def test_a_child_does_not_rewrite_its_parents_large_data(log: Log) -> None:
     assert found[0] == b"x" * 100_000
 
 
-def test_changes_say_what_happened(log: Log) -> None:
-    """One change per node and entry, with the node before and after."""
+def test_each_write_yields_a_change_with_the_znodes_old_and_new_state(log: Log) -> None:
     batch = log.apply_all(
         *(
             log.command(0, request)
@@ -291,10 +283,10 @@ def test_changes_say_what_happened(log: Log) -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_path_whose_hash_collides_is_another_node(
+def test_paths_with_colliding_parent_hashes_are_not_confused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Keys hold a hash of the parent; the whole path in the record tells nodes apart."""
+    """Keys contain a hash of the parent's path, so lookups also compare the record's full path."""
     monkeypatch.setattr(schema, "parent_hash", lambda _: b"h" * schema.HASH_BYTES)
     log = Log(MemoryEnvironment())
     log.create("/a")
@@ -314,8 +306,7 @@ def test_a_path_whose_hash_collides_is_another_node(
     assert listing[0] == ["x"]
 
 
-def test_the_address_of_the_session_counts_against_acls(log: Log) -> None:
-    """Scheme ip: every member knows the address from the session; it moves with an attach."""
+def test_ip_acls_are_checked_against_the_sessions_current_address(log: Log) -> None:
     inside = log.open_session("10.1.2.3:5")
     outside = log.open_session("11.1.2.3:5")
     acl = (Acl(ALL, "ip", "10.0.0.0/8"),)
@@ -332,16 +323,16 @@ def test_the_address_of_the_session_counts_against_acls(log: Log) -> None:
     assert log.set("/a", b"x", session=inside).code == errors.NoAuthError.code
 
 
-def test_super_passes_every_acl(log: Log) -> None:
-    """As in ZooKeeper: nothing is closed to it."""
+def test_the_super_identity_bypasses_acls_for_set_and_set_acl(log: Log) -> None:
+    """ZooKeeper does the same."""
     log.create("/a", acl=(Acl(READ, "digest", "x:y"),))
 
     assert log.write(requests.Set("/a", b"x", -1), who=(("super", ""),)).code == 0
     assert log.write(requests.SetAcl("/a", OPEN, -1), who=(("super", ""),)).code == 0
 
 
-def test_an_acl_that_the_gateway_found_invalid_is_refused_in_its_place(log: Log) -> None:
-    """A text stands for "invalid, because": before the parent is looked for, after the mode."""
+def test_an_acl_marked_invalid_is_rejected_after_the_mode_check_and_before_lookup(log: Log) -> None:
+    """The gateway marks an ACL as invalid by replacing it with a string that gives the reason."""
     log.create("/a")
     why: str = "auth stands for nobody"
 

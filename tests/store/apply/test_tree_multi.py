@@ -36,7 +36,6 @@ def create(path: str, data: bytes = b"", mode: int = 0) -> Create:
 
 
 def test_later_operations_see_earlier_ones_and_share_the_revision(log: Log) -> None:
-    """A child under a node of the same transaction, sequence numbers that go on, one zxid."""
     applied = log.multi(
         create("/a"),
         create("/a/n-", mode=2),
@@ -54,8 +53,8 @@ def test_later_operations_see_earlier_ones_and_share_the_revision(log: Log) -> N
     assert log.stat("/a") == Stat(1, 1, 1_000_000, 1_000_000, 1, 3, 1, 0, 1, 1, 1)
 
 
-def test_a_failure_undoes_everything(log: Log) -> None:
-    """Codes: 0 before, the real one where it failed, −2 behind; no table keeps a trace."""
+def test_a_failed_transaction_is_rolled_back_completely(log: Log) -> None:
+    """Operations before the failing one report the code 0, and those after it −2."""
     session = log.open_session()
     log.create("/a", b"x" * 2_000)
     log.create("/c", mode=CreateMode.CONTAINER)
@@ -88,8 +87,7 @@ def test_a_failure_undoes_everything(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_a_failed_delete_of_an_ephemeral_is_counted_back(log: Log) -> None:
-    """The session's count follows its nodes, also of another session's transaction."""
+def test_rolling_back_the_delete_of_an_ephemeral_restores_its_owners_count(log: Log) -> None:
     owner, other = log.open_session(), log.open_session()
     log.create("/e", mode=CreateMode.EPHEMERAL, session=owner)
     for operations in ([Delete("/e", -1), Check("/none", -1)], [Delete("/e", -1)]):
@@ -100,8 +98,7 @@ def test_a_failed_delete_of_an_ephemeral_is_counted_back(log: Log) -> None:
     assert log.reader.get("/e") is None
 
 
-def test_a_transaction_is_judged_by_its_caller(log: Log) -> None:
-    """The identities of the request count for every operation in it."""
+def test_operations_in_a_transaction_are_checked_against_the_callers_identities(log: Log) -> None:
     alice = ("digest", "x:y")
     log.create("/locked", acl=(Acl(ALL, *alice),))
     request = Multi((Check("/locked", 0), Set("/locked", b"1", 0)))
@@ -110,13 +107,11 @@ def test_a_transaction_is_judged_by_its_caller(log: Log) -> None:
     assert log.write(request, who=(alice,)).code == 0
 
 
-def test_an_empty_transaction_is_legal(log: Log) -> None:
-    """It changes nothing and succeeds."""
+def test_an_empty_transaction_succeeds(log: Log) -> None:
     assert (log.multi().code, log.multi().body) == (0, ())
 
 
-def test_large_data_of_one_transaction_gets_different_keys(log: Log) -> None:
-    """Two large values of one entry are two values."""
+def test_two_large_values_in_one_transaction_do_not_overwrite_each_other(log: Log) -> None:
     log.multi(create("/a", b"a" * 2_000), create("/b", b"b" * 2_000))
     assert [log.reader.get(path) for path in ("/a", "/b")] == [
         (b"a" * 2_000, log.stat("/a").pack()),
@@ -131,15 +126,15 @@ def test_large_data_of_one_transaction_gets_different_keys(log: Log) -> None:
         (create("/a", b"x" * (TXN_BYTES_MAX // 2)), create("/b", b"x" * (TXN_BYTES_MAX // 2))),
     ],
 )
-def test_a_transaction_has_limits(log: Log, operations: tuple[Operation, ...]) -> None:
-    """1,000 operations and 1 MiB of paths and data; the whole is refused."""
+def test_a_transaction_with_too_many_operations_or_bytes_is_rejected(
+    log: Log, operations: tuple[Operation, ...]
+) -> None:
     applied = log.write(Multi(operations))
     assert applied.code == errors.TooLargeError.code
     assert log.reader.get("/a") is None
 
 
-def test_a_thousand_operations_are_applied(log: Log) -> None:
-    """The most that is allowed works, and its many changes are found again."""
+def test_a_transaction_of_the_maximum_1000_operations_is_applied_and_in_history(log: Log) -> None:
     applied = log.multi(*[create("/n", mode=2)] * TXN_OPERATIONS_MAX)
     assert applied.code == 0
     assert applied.body[-1][1] == "/n0000000999"
@@ -179,8 +174,9 @@ def test_a_thousand_operations_are_applied(log: Log) -> None:
         (Guard("/a", 1), errors.GuardError.code),
     ],
 )
-def test_conditions_hold_or_fail_with_their_code(log: Log, condition: Operation, code: int) -> None:
-    """A failing condition is the failing operation of its transaction."""
+def test_check_compare_and_guard_succeed_or_fail_with_the_expected_error_code(
+    log: Log, condition: Operation, code: int
+) -> None:
     log.create("/a", b"1")
     log.create("/big", b"b" * 2_000)
     log.create("/locked", acl=(Acl(ALL, "digest", "x:y"),))
@@ -192,8 +188,8 @@ def test_conditions_hold_or_fail_with_their_code(log: Log, condition: Operation,
     assert (log.reader.get("/made") is None) == bool(code)
 
 
-def test_a_guard_holds_for_the_current_grant_only(log: Log) -> None:
-    """The token is the mzxid of the holder record, whose session must be open."""
+def test_a_guard_accepts_only_the_current_holders_fencing_token(log: Log) -> None:
+    """The token is the mzxid of the holder's znode, whose session must be open."""
     holder, other = log.open_session(), log.open_session()
     granted = log.create("/lock", mode=CreateMode.EPHEMERAL, session=holder)
     token = granted.index
@@ -210,8 +206,8 @@ def test_a_guard_holds_for_the_current_grant_only(log: Log) -> None:
     assert guarded() == TransactionError.code
 
 
-def test_a_transaction_holds_no_transaction(log: Log) -> None:
-    """No gateway of this version proposes one, so a newer version has."""
+def test_a_nested_transaction_raises_newer_format_error(log: Log) -> None:
+    """This release never proposes one, so the entry must come from a newer release."""
     inner = Multi(())
     with pytest.raises(errors.NewerFormatError, match="operation of kind 14"):
         log.apply(_command_with([[14, list(inner.operations)]]))
@@ -222,8 +218,8 @@ def _command_with(operations: list[list[object]]) -> bytes:
     return packed
 
 
-def test_a_short_transaction_leaves_no_gigabytes_of_history(log: Log) -> None:
-    """A node with a large ACL, written a thousand times, would be kept a thousand times."""
+def test_a_transaction_that_would_produce_too_much_history_is_rejected(log: Log) -> None:
+    """Setting a znode a thousand times would store its large ACL a thousand times."""
     others = (
         Acl(ALL, "digest", f"{who:03}:" + "x" * 240) for who in range(LEVEL_1.acl_entries - 1)
     )

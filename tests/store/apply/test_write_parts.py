@@ -67,8 +67,7 @@ def test_a_set_in_parts_is_checked_against_the_identity_of_its_sender(log, user,
 
 
 @pytest.mark.parametrize("lost", [0, 2, -2])
-def test_a_lost_part_asks_for_a_resend(log, lost):
-    """The sequence number stays unused."""
+def test_a_lost_part_causes_sequence_gap_error_and_a_resend_succeeds(log, lost):
     sent = entries(log, log.open_session())
     (gap,) = log.apply_all(*(it for it in sent if it is not sent[lost])).results
     assert gap.code == SequenceGapError.code
@@ -91,8 +90,8 @@ def test_parts_of_an_abandoned_write_are_never_mixed_in(log):
     assert log.reader.get("/a")[0] == VALUE[::-1]
 
 
-def test_the_end_of_a_session_deletes_its_parts(log):
-    """Otherwise every interrupted write would leak its size."""
+def test_session_expiry_deletes_the_parts_of_an_unfinished_write(log):
+    """Otherwise every interrupted write would leak storage."""
     session = log.open_session()
     log.apply_all(*entries(log, session)[:-1])
     assert parts_left(log)

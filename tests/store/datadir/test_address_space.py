@@ -48,8 +48,8 @@ def coord(*arguments):
 
 
 @pytest.mark.slow
-def test_a_small_map_is_enough_for_the_store_and_the_commands(tmp_path):
-    """A new log, every check and every restore mapped 64 GiB, whatever the setting."""
+def test_the_store_and_the_offline_commands_work_with_limited_address_space(tmp_path):
+    """None of them may map the default of 64 GiB when ``map_bytes`` is smaller."""
     machine = DirectoryMachine(tmp_path / "data")
     with room_for(20 * GIB):
         store = bootstrapped(machine)
@@ -63,8 +63,8 @@ def test_a_small_map_is_enough_for_the_store_and_the_commands(tmp_path):
 
 
 @pytest.mark.slow
-def test_an_import_uses_the_setting(tmp_path):
-    """Its working copy of the tree always mapped 64 GiB."""
+def test_an_import_respects_storage_map_bytes(tmp_path):
+    """Its working copy of the tree must not map the default of 64 GiB."""
     with staged() as staging, (tmp_path / "export").open("wb") as file:
         staging.add_system_znodes()
         write_snapshot(file, staging, None)
@@ -74,17 +74,18 @@ def test_an_import_uses_the_setting(tmp_path):
         coord("import", "file", tmp_path / "export", *flags)
 
 
-def test_the_error_names_the_limit_and_the_setting(tmp_path):
-    """It said only "Cannot allocate memory". The directory stays usable."""
+def test_a_failed_mapping_names_ulimit_and_storage_map_bytes_in_the_error(tmp_path):
+    """The system's message is only "Cannot allocate memory". The directory stays usable."""
     with room_for(20 * GIB):
         with pytest.raises(StorageError, match=r"address space.*ulimit -v.*storage\.map_bytes"):
             open_directory(tmp_path / "data", map_bytes=64 * GIB)
         open_directory(tmp_path / "data").close(clean=True)
 
 
-def test_a_damaged_header_is_not_blamed_on_the_setting(tmp_path):
+def test_a_huge_page_count_in_the_header_raises_corruption_error(tmp_path):
     """LMDB maps as many pages as the header counts, so a flipped bit can exhaust the address space.
-    The error told the operator to lower the setting, which cannot help."""
+    Advice to lower ``storage.map_bytes`` would not help.
+    """
     open_directory(tmp_path / "data").close(clean=True)
     (image,) = (tmp_path / "data").glob("tree-*/data.mdb")
     content = bytearray(image.read_bytes())
@@ -96,7 +97,7 @@ def test_a_damaged_header_is_not_blamed_on_the_setting(tmp_path):
             attempt()
 
 
-def test_a_snapshot_that_cannot_be_mapped_is_not_called_corrupt(tmp_path):
+def test_a_snapshot_that_cannot_be_mapped_is_not_reported_as_corrupt(tmp_path):
     """A server discards a corrupt snapshot, and stops if it has just taken it."""
     open_directory(tmp_path / "data").close(clean=True)
     (image,) = (tmp_path / "data").glob("tree-*/data.mdb")

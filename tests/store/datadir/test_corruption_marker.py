@@ -1,4 +1,4 @@
-"""What is held against a directory, and what the next process makes of it."""
+"""The corruption marker (the file ``suspect``), and its effect on the next start."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ with remembered(Path(sys.argv[1])):
 """
 
 
-def test_the_first_reason_stays_until_it_is_cleared(tmp_path: Path) -> None:
-    """What came after it follows from it."""
+def test_the_marker_keeps_the_first_reason_until_it_is_cleared(tmp_path: Path) -> None:
+    """Later errors are consequences of the first."""
     marker = CorruptionMarker(tmp_path)
     assert marker.reason() == ""
     marker.clear()
@@ -36,8 +36,7 @@ def test_the_first_reason_stays_until_it_is_cleared(tmp_path: Path) -> None:
     assert CorruptionMarker(tmp_path).reason() == ""
 
 
-def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
-    """The process cannot say anything any more; its handler can."""
+def test_a_fatal_signal_is_recorded_in_the_marker(tmp_path: Path) -> None:
     done = subprocess.run([sys.executable, "-c", DIES, str(tmp_path)], check=False)
     assert done.returncode < 0
     said = "the previous process was killed by a fatal signal: Segmentation fault"
@@ -45,8 +44,7 @@ def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
-    """The log is examined, the tree built anew, and then nothing is held against it."""
+def test_a_marker_causes_one_rebuild_of_the_tree_and_is_then_cleared(tmp_path: Path) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 30)
@@ -65,8 +63,9 @@ def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
-    """Damage that only the structure shows: the node does not start, today or tomorrow."""
+def test_with_a_marker_every_open_verifies_the_log_and_rejects_a_truncated_one(
+    tmp_path: Path,
+) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 30)
@@ -94,18 +93,17 @@ def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
         (1, "Traceback\nMemoryError", CheckProcessError, "cannot be checked: MemoryError"),
     ],
 )
-def test_a_check_that_could_not_be_made_is_no_verdict(
+def test_the_exit_status_of_a_check_distinguishes_corruption_from_other_failures(
     tmp_path: Path, status: int, said: str, error: type[StorageError], message: str
 ) -> None:
-    """Killed for want of memory, or without permission: that is not damage."""
+    """A check that runs out of memory or lacks permission has found no corruption."""
     with pytest.raises(error, match=message) as caught:
         judge(tmp_path, status, said)
     assert type(caught.value) is error
     judge(tmp_path, 0, said)
 
 
-def test_a_file_that_is_no_environment_is_damage(tmp_path: Path) -> None:
-    """Whatever the child meets comes back as one line that names the file."""
+def test_checking_a_non_lmdb_file_raises_corruption_error_with_its_name(tmp_path: Path) -> None:
     (tmp_path / DATA_FILE).write_bytes(b"not a page" * 2_000)
     with pytest.raises(CorruptionError, match=r"data\.mdb"):
         check_in_child(tmp_path, "coord.store.datadir.verify_files", "log", str(tmp_path))

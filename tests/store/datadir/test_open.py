@@ -1,4 +1,4 @@
-"""A whole store: founding, reopening, trust and rebuild, on a directory and on a simulated disk."""
+"""Bootstrapping, reopening and rebuilding a store, in a directory and on a simulated disk."""
 
 from __future__ import annotations
 
@@ -52,7 +52,6 @@ def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Machine:
 
 
 def test_a_new_store_is_empty(machine: Machine) -> None:
-    """A new directory has an identity of its own and belongs to nobody."""
     store = machine.open()
     assert store.is_empty()
     assert (store.node_id, store.cluster_id) == (1, None)
@@ -63,7 +62,6 @@ def test_a_new_store_is_empty(machine: Machine) -> None:
 
 
 def test_bootstrap_is_durable(machine: Machine) -> None:
-    """Cluster, first term, first membership and identity are there after a power loss."""
     store = bootstrapped(machine)
     incarnation = store.incarnation
     machine.lose_power(store)
@@ -77,7 +75,6 @@ def test_bootstrap_is_durable(machine: Machine) -> None:
 
 
 def test_joining_is_durable(machine: Machine) -> None:
-    """A node that joins remembers its cluster and is not empty any more."""
     store = machine.open()
     store.join(CLUSTER)
     machine.lose_power(store)
@@ -87,8 +84,7 @@ def test_joining_is_durable(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_a_kill_keeps_the_tree(machine: Machine) -> None:
-    """After kill -9 the tree is trusted and stands where it stood."""
+def test_the_tree_is_reused_unchanged_after_a_kill(machine: Machine) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
@@ -99,8 +95,8 @@ def test_a_kill_keeps_the_tree(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_a_clean_close_survives_a_reboot(machine: Machine) -> None:
-    """A synced tree is trusted under the next boot too, and dirty again once it is open."""
+def test_a_cleanly_closed_tree_is_reused_after_a_reboot(machine: Machine) -> None:
+    """Opening marks the tree as dirty again, so a later power loss causes a rebuild."""
     store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
@@ -120,8 +116,9 @@ def test_a_clean_close_survives_a_reboot(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_power_loss_rebuilds_from_the_whole_log(machine: Machine) -> None:
-    """Without a snapshot the tree is built from nothing and every entry of the log."""
+def test_power_loss_without_a_snapshot_rebuilds_the_tree_from_the_whole_log(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
@@ -135,7 +132,6 @@ def test_power_loss_rebuilds_from_the_whole_log(machine: Machine) -> None:
 
 
 def test_power_loss_rebuilds_from_snapshot_and_log(machine: Machine) -> None:
-    """With a snapshot the tree starts there and the log brings it up to date."""
     store = bootstrapped(machine)
     grow(store, 50)
     take(machine, store)
@@ -149,8 +145,7 @@ def test_power_loss_rebuilds_from_snapshot_and_log(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_power_loss_twice_and_a_kill_while_rebuilding(machine: Machine) -> None:
-    """A rebuilt tree that was never brought up to date is rebuilt again without harm."""
+def test_repeated_power_loss_and_a_kill_before_replay_lose_no_data(machine: Machine) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
@@ -168,14 +163,14 @@ def test_power_loss_twice_and_a_kill_while_rebuilding(machine: Machine) -> None:
 
 
 def compact(store: MemberStore) -> None:
-    """Cut the log as far as allowed, and finish deleting."""
+    """Compact the log as far as allowed, and finish deleting."""
     store.log.write([LogWrite(compact_before=store.compaction_limit())])
     while store.log.has_backlog:
         store.log.write([])
 
 
 def two_snapshots(machine: Machine) -> MemberStore:
-    """A store whose log was cut behind the older of two snapshots, at 101 and 151."""
+    """A store with snapshots at 101 and 151, whose log is compacted up to the older one."""
     store = bootstrapped(machine)
     grow(store, 100)
     take(machine, store)
@@ -204,8 +199,9 @@ def test_a_damaged_snapshot_falls_back_to_the_older_one(machine: Machine) -> Non
     store.close(clean=True)
 
 
-def test_no_usable_snapshot_and_a_compacted_log_is_said_so(machine: Machine) -> None:
-    """When nothing can rebuild the tree the node says what to do, and guesses nothing."""
+def test_a_compacted_log_without_a_usable_snapshot_raises_corruption_error(
+    machine: Machine,
+) -> None:
     store = two_snapshots(machine)
     for meta in kept(machine, store):
         machine.damage_snapshot(meta)
@@ -247,8 +243,11 @@ def rewrite_log(store: MemberStore, last: int, term: int) -> None:
 
 
 def open_after_lost_entries(machine: Machine, proof: str) -> str:
-    """Open what must be refused on a directory; the simulator's checkers judge it otherwise.
-    Returns why the tree was rebuilt there."""
+    """Open a store whose log lost entries. A real directory must raise ``CorruptionError``.
+
+    A simulated disk opens, because the simulator has separate checks for this. Returns the reason
+    for the rebuild, if any.
+    """
     if isinstance(machine, DirectoryMachine):
         for _ in range(2):
             with pytest.raises(CorruptionError, match=proof):
@@ -260,9 +259,10 @@ def open_after_lost_entries(machine: Machine, proof: str) -> str:
     return because
 
 
-def test_a_tree_ahead_of_its_log_is_rebuilt(machine: Machine) -> None:
-    """Applied beyond the end of the log: the log was reverted or replaced. Nothing is applied
-    before it is durable, so the node must not take part any more."""
+def test_a_directory_whose_tree_is_ahead_of_its_log_is_rejected(machine: Machine) -> None:
+    """Entries are durable before they are applied, so the log must have been reverted or
+    replaced.
+    """
     store = bootstrapped(machine)
     grow(store, 50)
     store.machine.flush_tree()
@@ -272,8 +272,9 @@ def test_a_tree_ahead_of_its_log_is_rebuilt(machine: Machine) -> None:
     assert because in {"", "the tree has applied 51, but the log holds 1 to 40"}
 
 
-def test_a_tree_of_another_term_is_rebuilt(machine: Machine) -> None:
-    """The entry that was applied is not the one in the log."""
+def test_a_directory_whose_applied_entry_has_another_term_in_the_log_is_rejected(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     store.machine.flush_tree()
@@ -283,8 +284,9 @@ def test_a_tree_of_another_term_is_rebuilt(machine: Machine) -> None:
     assert because in {"", "the tree has applied 51 of term 1, but the log has term 2"}
 
 
-def test_a_tree_behind_its_log_is_rebuilt(machine: Machine) -> None:
-    """Applied before the first entry of the log: entries would be skipped."""
+def test_a_gap_between_the_applied_index_and_the_log_raises_corruption_error(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     take(machine, store)
@@ -297,7 +299,6 @@ def test_a_tree_behind_its_log_is_rebuilt(machine: Machine) -> None:
 
 
 def test_an_invalidated_tree_is_rebuilt_even_after_a_clean_close(machine: Machine) -> None:
-    """A tree found to be wrong is not declared clean by closing."""
     store = bootstrapped(machine)
     grow(store, 20)
     store.invalidate_tree()
@@ -307,8 +308,9 @@ def test_an_invalidated_tree_is_rebuilt_even_after_a_clean_close(machine: Machin
     store.close(clean=True)
 
 
-def test_the_record_is_dirty_before_the_tree_is_opened(machine: Machine) -> None:
-    """Dirty under this boot is durable before anything could have been written."""
+def test_opening_sets_the_shutdown_marker_to_dirty_with_the_current_boot_id(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     store.close(clean=True)
     store = machine.open()
@@ -327,8 +329,7 @@ def open_directory(directory: Path, **options: object) -> MemberStore:
     return open_member_store(directory, replace(OPTIONS, **options))  # type: ignore[arg-type]
 
 
-def test_two_processes_cannot_open_one_directory(tmp_path: Path) -> None:
-    """The second open is refused while the first lasts, and leaves it unharmed."""
+def test_a_directory_cannot_be_opened_again_until_it_is_closed(tmp_path: Path) -> None:
     store = open_directory(tmp_path / "data")
     with pytest.raises(DirectoryInUseError, match="in use by process"):
         open_directory(tmp_path / "data")
@@ -338,8 +339,8 @@ def test_two_processes_cannot_open_one_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_log_may_outgrow_the_map_of_the_tree(tmp_path: Path) -> None:
-    """It keeps every write since the last snapshots, also where they all change one node."""
+def test_the_log_can_grow_larger_than_the_trees_map_bytes(tmp_path: Path) -> None:
+    """The log keeps every write since the last snapshots, even if all of them change one znode."""
     small = {"map_bytes": 16 << 20}
     store = open_directory(tmp_path / "data", **small)
     for index in range(1, 41):
@@ -352,14 +353,12 @@ def test_a_log_may_outgrow_the_map_of_the_tree(tmp_path: Path) -> None:
 
 
 def test_another_nodes_directory_is_refused(tmp_path: Path) -> None:
-    """Two nodes' directories swapped are noticed."""
     open_directory(tmp_path / "data").close(clean=True)
     with pytest.raises(ForeignDataError, match="belongs to server 1, not server 2"):
         open_directory(tmp_path / "data", node_id=NodeId(2))
 
 
-def test_a_replaced_tree_file_is_noticed(tmp_path: Path) -> None:
-    """A tree restored from a copy is another file, whatever it holds."""
+def test_a_tree_file_replaced_by_an_identical_copy_causes_a_rebuild(tmp_path: Path) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 20)
@@ -372,8 +371,8 @@ def test_a_replaced_tree_file_is_noticed(tmp_path: Path) -> None:
     store.close(clean=True)
 
 
-def test_a_lost_log_is_not_a_new_directory(tmp_path: Path) -> None:
-    """Without its log a used directory is refused: its votes and entries are gone."""
+def test_a_used_directory_without_its_log_raises_corruption_error(tmp_path: Path) -> None:
+    """The server has lost its votes and entries, so it must not start as a new one."""
     machine = DirectoryMachine(tmp_path / "data")
     bootstrapped(machine).close(clean=True)
     shutil.rmtree(tmp_path / "data" / "log")
@@ -381,8 +380,8 @@ def test_a_lost_log_is_not_a_new_directory(tmp_path: Path) -> None:
         machine.open()
 
 
-def test_an_empty_log_file_is_not_a_new_log(tmp_path: Path) -> None:
-    """An emptied data file is lost data, never silently initialised again."""
+def test_an_empty_log_file_raises_corruption_error(tmp_path: Path) -> None:
+    """LMDB would silently initialise it again and hide the data loss."""
     machine = DirectoryMachine(tmp_path / "data")
     bootstrapped(machine).close(clean=True)
     (tmp_path / "data" / "log" / "data.mdb").write_bytes(b"")
@@ -391,7 +390,6 @@ def test_an_empty_log_file_is_not_a_new_log(tmp_path: Path) -> None:
 
 
 def test_a_newer_log_format_is_refused_and_the_lock_released(tmp_path: Path) -> None:
-    """Data of a newer version is left alone; the failed open holds nothing."""
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     env = store.log._env
@@ -405,15 +403,15 @@ def test_a_newer_log_format_is_refused_and_the_lock_released(tmp_path: Path) -> 
             machine.open()
 
 
-def test_an_unwritable_directory_is_said_so(tmp_path: Path) -> None:
-    """A file in the place of the directory is named with the system's reason."""
+def test_a_file_in_place_of_the_directory_raises_storage_error_with_the_os_reason(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="File exists"):
         open_directory(tmp_path / "file")
 
 
-def test_leftovers_of_crashes_are_removed(tmp_path: Path) -> None:
-    """Half-built trees, other generations and drafts do not pile up."""
+def test_opening_removes_unfinished_trees_unused_generations_and_drafts(tmp_path: Path) -> None:
     data = tmp_path / "data"
     machine = DirectoryMachine(data)
     bootstrapped(machine).close(clean=True)
@@ -431,8 +429,8 @@ def test_leftovers_of_crashes_are_removed(tmp_path: Path) -> None:
     assert list((data / "snapshots").iterdir()) == []
 
 
-def test_a_simulated_disk_never_lets_a_lost_tree_be_opened() -> None:
-    """The simulator's stand-in for an LMDB that aborts on damage."""
+def test_a_simulated_disk_fails_an_assertion_if_a_tree_is_opened_after_power_loss() -> None:
+    """The assertion stands in for LMDB, which can abort on a corrupt file."""
     machine = SimMachine()
     store = bootstrapped(machine)
     grow(store, 5)
@@ -445,7 +443,7 @@ def test_a_simulated_disk_never_lets_a_lost_tree_be_opened() -> None:
 
 
 def test_a_simulated_disk_may_lose_log_commits_that_were_not_synced() -> None:
-    """With unsynced commits a crash keeps exactly the prefix it is told to keep."""
+    """A crash keeps exactly the first ``keep_pending`` of them."""
     machine = SimMachine()
     machine.disk = type(machine.disk)(sync_log=False)
     store = bootstrapped(machine)
@@ -460,8 +458,7 @@ def test_a_simulated_disk_may_lose_log_commits_that_were_not_synced() -> None:
     store.close(clean=True)
 
 
-def test_a_wiped_simulated_disk_comes_back_as_somebody_else() -> None:
-    """After a wipe the store is empty again."""
+def test_a_wiped_simulated_disk_opens_as_an_empty_store() -> None:
     machine = SimMachine()
     bootstrapped(machine).close(clean=True)
     machine.disk.wipe()

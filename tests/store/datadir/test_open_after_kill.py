@@ -1,4 +1,4 @@
-"""A member's whole store after kill -9 at any point, again and again on one directory."""
+"""A server's store after repeated kill -9 at arbitrary points, on one directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[3]
 
 
 def run_and_kill(directory: Path, lines: int) -> int:
-    """Let the member live for so many writes; returns the last index it acknowledged."""
+    """Kill the server after ``lines`` writes, and return the last index that it acknowledged."""
     child = subprocess.Popen(
         [sys.executable, "-m", "tests.store.member_child", str(directory)],
         stdout=subprocess.PIPE,
@@ -51,16 +51,17 @@ def digest_after(last: int) -> int:
     return machine.digest
 
 
-def test_kill_at_any_point_of_a_members_life(tmp_path: Path) -> None:
-    """Through writes, applies, snapshots and cuts: nothing acknowledged is lost, the tree is
-    trusted and structurally sound, and its digest is the one the log alone gives."""
+def test_repeated_kills_lose_no_acknowledged_entry_and_leave_the_tree_valid(tmp_path: Path) -> None:
+    """The child process writes, applies, takes snapshots and compacts the log until it is
+    killed.
+    """
     directory = tmp_path / "data"
     machine = DirectoryMachine(directory)
     for lines in (1, 4, 11, 23, 40):
         acknowledged = run_and_kill(directory, lines)
         assert structural_problems(directory / "log" / DATA_FILE) == []
         assert structural_problems(directory / "tree-1" / DATA_FILE) == []
-        # The child lived under the machine's real boot; so must this look at it.
+        # The child ran under the machine's real boot id, so use the same one here.
         store = machine.open_under_real_boot()
         assert store.rebuilt_because == ""
         assert store.log.last_index() >= acknowledged

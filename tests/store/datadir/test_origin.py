@@ -1,4 +1,4 @@
-"""A directory knows whether it is the one that its node has written."""
+"""The file ``origin`` detects that a data directory is a copy."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.file_errors import failing_once
 
 @pytest.fixture
 def original(tmp_path: Path) -> Path:
-    """One that was claimed."""
+    """A directory on which ``origin.claim`` was called."""
     directory = tmp_path / "original"
     directory.mkdir()
     origin.claim(directory)
@@ -23,8 +23,7 @@ def original(tmp_path: Path) -> Path:
     return directory
 
 
-def test_a_copy_is_one_until_it_is_claimed(original: Path, tmp_path: Path) -> None:
-    """Whichever of the two stays."""
+def test_a_copied_directory_is_detected_until_it_is_claimed(original: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(original, copy)
     assert origin.is_copy(copy)
@@ -33,8 +32,8 @@ def test_a_copy_is_one_until_it_is_claimed(original: Path, tmp_path: Path) -> No
     assert not origin.is_copy(copy)
 
 
-def test_a_copy_at_the_same_path_is_one(original: Path, tmp_path: Path) -> None:
-    """Its files often get the inode numbers that have just become free."""
+def test_a_copy_restored_to_the_original_path_is_detected(original: Path, tmp_path: Path) -> None:
+    """Its files often get the inode numbers that the deleted original has just freed."""
     for number in range(5):
         shutil.copytree(original, tmp_path / str(number))
         shutil.rmtree(original)
@@ -43,14 +42,15 @@ def test_a_copy_at_the_same_path_is_one(original: Path, tmp_path: Path) -> None:
         origin.claim(original)
 
 
-def test_a_renamed_directory_is_none(original: Path) -> None:
-    """Nothing was copied."""
+def test_a_renamed_directory_is_not_a_copy(original: Path) -> None:
     assert not origin.is_copy(original.rename(original.with_name("renamed")))
 
 
 @pytest.mark.parametrize("said", [None, b"", bytes(20), b"1 "])
-def test_without_a_name_nothing_is_proven(original: Path, said: bytes | None) -> None:
-    """A node that ran before there was such a file; a crash while it was written."""
+def test_a_directory_with_a_missing_or_malformed_origin_file_is_not_a_copy(
+    original: Path, said: bytes | None
+) -> None:
+    """Older releases did not write the file, and a crash can leave it incomplete."""
     file = original / origin.ORIGIN_FILE
     file.unlink()
     if said is not None:
@@ -72,6 +72,6 @@ def test_a_claim_does_not_overwrite_the_target_of_a_link(original, tmp_path):
     assert not origin.is_copy(original)
 
 
-def test_a_failed_read_does_not_make_a_directory_the_original(tmp_path):
+def test_is_copy_raises_storage_error_if_the_origin_file_cannot_be_read(tmp_path):
     with failing_once(tmp_path / origin.ORIGIN_FILE), pytest.raises(StorageError, match="origin"):
         origin.is_copy(tmp_path)

@@ -1,4 +1,4 @@
-"""What ``coord repair`` finds in a directory, and what it moves away."""
+"""``coord repair`` examines a data directory and moves corrupt files to ``quarantine/``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.store.store_fixtures import CLUSTER, DirectoryMachine, bootst
 
 @pytest.fixture
 def machine(tmp_path: Path) -> DirectoryMachine:
-    """A directory with two snapshots and a log that begins between them; nobody uses it."""
+    """A stopped server's directory with two snapshots and a log that starts between them."""
     made = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(made)
     for _ in range(2):
@@ -46,8 +46,9 @@ def snapshots(machine: DirectoryMachine) -> list[Path]:
 
 
 @pytest.mark.slow
-def test_a_sound_directory_is_left_alone(machine: DirectoryMachine) -> None:
-    """Every part is read and named; nothing is moved."""
+def test_log_tree_and_snapshots_of_a_healthy_directory_are_checked_without_findings(
+    machine: DirectoryMachine,
+) -> None:
     seen: list[Path] = []
     found = DirectoryDoctor(machine.directory, seen.append).examine()
     assert found.lost_because == ""
@@ -57,8 +58,9 @@ def test_a_sound_directory_is_left_alone(machine: DirectoryMachine) -> None:
 
 
 @pytest.mark.slow
-def test_a_damaged_log_loses_the_directory(machine: DirectoryMachine) -> None:
-    """All of it goes away, nothing is deleted, and the node starts as a new one."""
+def test_a_corrupt_log_quarantines_all_data_and_the_server_starts_empty(
+    machine: DirectoryMachine,
+) -> None:
     (machine.directory / LOG / DATA_FILE).write_bytes(b"no pages")
     (machine.directory / "revoked.pem").write_text("lists")
     doctor = DirectoryDoctor(machine.directory)
@@ -74,8 +76,9 @@ def test_a_damaged_log_loses_the_directory(machine: DirectoryMachine) -> None:
     store.close(clean=True)
 
 
-def test_what_a_newer_version_wrote_is_not_damage(machine: DirectoryMachine) -> None:
-    """This one cannot judge it: it says which one can, and finds nothing to clear."""
+def test_a_newer_log_format_raises_newer_format_error_and_is_not_corruption(
+    machine: DirectoryMachine,
+) -> None:
     env = open_environment(machine.directory / LOG, sync=True, map_bytes=1 << 30)
     table = env.table("meta")
     with env.write() as txn:
@@ -87,8 +90,9 @@ def test_what_a_newer_version_wrote_is_not_damage(machine: DirectoryMachine) -> 
 
 
 @pytest.mark.slow
-def test_a_damaged_tree_is_moved_and_rebuilt(machine: DirectoryMachine) -> None:
-    """The log and a snapshot bring it back."""
+def test_a_corrupt_tree_is_quarantined_and_rebuilt_at_the_next_start(
+    machine: DirectoryMachine,
+) -> None:
     spoil(machine.directory / "tree-1" / DATA_FILE)
     doctor = DirectoryDoctor(machine.directory)
     found = doctor.examine()
@@ -102,8 +106,7 @@ def test_a_damaged_tree_is_moved_and_rebuilt(machine: DirectoryMachine) -> None:
 
 
 @pytest.mark.slow
-def test_a_damaged_snapshot_is_moved(machine: DirectoryMachine) -> None:
-    """The other one is enough."""
+def test_a_corrupt_snapshot_is_quarantined_and_the_other_is_kept(machine: DirectoryMachine) -> None:
     spoil(snapshots(machine)[0])
     doctor = DirectoryDoctor(machine.directory)
     found = doctor.examine()
@@ -114,8 +117,9 @@ def test_a_damaged_snapshot_is_moved(machine: DirectoryMachine) -> None:
 
 
 @pytest.mark.slow
-def test_nothing_to_rebuild_from_loses_the_directory(machine: DirectoryMachine) -> None:
-    """A damaged tree, and no snapshot that continues into the log."""
+def test_a_corrupt_tree_without_a_usable_snapshot_is_reported_as_unrecoverable(
+    machine: DirectoryMachine,
+) -> None:
     spoil(machine.directory / "tree-1" / DATA_FILE)
     for path in snapshots(machine):
         spoil(path)
@@ -124,8 +128,9 @@ def test_nothing_to_rebuild_from_loses_the_directory(machine: DirectoryMachine) 
 
 
 @pytest.mark.slow
-def test_a_suspect_tree_is_not_damage(machine: DirectoryMachine) -> None:
-    """The next start builds it anew by itself."""
+def test_a_tree_with_a_corruption_marker_is_left_for_the_next_start_to_rebuild(
+    machine: DirectoryMachine,
+) -> None:
     CorruptionMarker(machine.directory).note("it was ended")
     found = DirectoryDoctor(machine.directory).examine()
     assert found.damaged == ()
@@ -135,10 +140,10 @@ def test_a_suspect_tree_is_not_damage(machine: DirectoryMachine) -> None:
 
 
 @pytest.mark.slow
-def test_a_tree_that_knows_more_than_its_log_loses_the_directory(
+def test_a_tree_ahead_of_its_log_is_reported_as_unrecoverable(
     machine: DirectoryMachine,
 ) -> None:
-    """Each is sound by itself; together they prove that durable entries are gone."""
+    """Each is valid by itself, but together they prove that durable entries were lost."""
     store = machine.open()
     grow(store, 20)
     store.machine.flush_tree()
@@ -152,10 +157,12 @@ def test_a_tree_that_knows_more_than_its_log_loses_the_directory(
 
 
 @pytest.mark.slow
-def test_a_lost_directory_loses_its_log_first(
+def test_the_log_of_an_unrecoverable_directory_is_quarantined_first(
     machine: DirectoryMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever interrupts the clearing, no log is left without the tree that tells against it."""
+    """An interruption must not leave the log without the tree, which may prove that it lost
+    entries.
+    """
     (machine.directory / LOG / DATA_FILE).write_bytes(b"no pages")
     doctor = DirectoryDoctor(machine.directory)
     found = doctor.examine()

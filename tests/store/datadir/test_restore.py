@@ -1,4 +1,4 @@
-"""A new cluster's directory, from a backup or from what a member left."""
+"""Restoring a new cluster's data directory from a backup or from a stopped server's directory."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ WALL_MS = 1_800_000_000_001
 
 @pytest.fixture
 def machine(tmp_path: Path) -> DirectoryMachine:
-    """A directory with two snapshots and a log that was cut; nobody uses it."""
+    """A stopped server's directory with two snapshots and a compacted log."""
     made = DirectoryMachine(tmp_path / "old")
     store = bootstrapped(made)
     _own_something(store)
@@ -89,7 +89,7 @@ def restored(source: Path, target: Path) -> tuple[Restored, MemberStore]:
 
 
 def expected_of(machine: DirectoryMachine) -> dict[str, bytes]:
-    """What the old cluster held, but for what belonged to a session."""
+    """The old cluster's znodes, without the ephemeral one."""
     store = machine.open()
     catch_up(store)
     expected = tree_of(store)
@@ -99,9 +99,10 @@ def expected_of(machine: DirectoryMachine) -> dict[str, bytes]:
 
 
 @pytest.mark.slow
-def test_what_a_member_left_is_all_there(machine: DirectoryMachine, tmp_path: Path) -> None:
-    """Its snapshot and its whole log, entries that it has not applied yet included: they may have
-    been acknowledged."""
+def test_a_restore_from_a_data_directory_includes_unapplied_log_entries(
+    machine: DirectoryMachine, tmp_path: Path
+) -> None:
+    """Those entries may have been acknowledged."""
     store = machine.open()
     write(store, 5)
     last = store.log.last_index()
@@ -116,8 +117,9 @@ def test_what_a_member_left_is_all_there(machine: DirectoryMachine, tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None:
-    """It is one file, and holds the state after its last entry."""
+def test_a_restore_from_a_backup_file_has_the_znodes_at_the_backups_index(
+    machine: DirectoryMachine, tmp_path: Path
+) -> None:
     backup = max((machine.directory / "snapshots").iterdir())
     made, store = restored(backup, tmp_path / "new")
     assert made.found_index == int(backup.name.partition("-")[0])
@@ -126,8 +128,7 @@ def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_a_log_that_was_never_compacted_is_enough(tmp_path: Path) -> None:
-    """A young cluster has taken no snapshot yet."""
+def test_a_restore_needs_no_snapshot_if_the_log_was_never_compacted(tmp_path: Path) -> None:
     old = DirectoryMachine(tmp_path / "old")
     store = bootstrapped(old)
     grow(store, 20)
@@ -140,7 +141,7 @@ def test_a_log_that_was_never_compacted_is_enough(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("publishes", [False, True])
-def test_a_client_address_is_published_only_if_it_was_before(tmp_path, publishes):
+def test_a_restore_publishes_a_client_address_only_if_the_source_did(tmp_path, publishes):
     """Curator before 5.6 drops its chroot if it sees the address even once."""
     old = DirectoryMachine(tmp_path / "old")
     store = bootstrapped(old)
@@ -160,8 +161,10 @@ def test_a_client_address_is_published_only_if_it_was_before(tmp_path, publishes
 
 
 @pytest.mark.slow
-def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> None:
-    """One voter, no session, no history, and no revision that the old one can have given."""
+def test_a_restore_creates_a_new_one_voter_cluster_without_sessions_or_history(
+    machine: DirectoryMachine, tmp_path: Path
+) -> None:
+    """Its revisions start above any that the old cluster can have issued."""
     made, store = restored(machine.directory, tmp_path / "new")
     state = store.machine
     assert store.cluster_id == state.cluster_id == made.cluster_id != CLUSTER
@@ -183,8 +186,9 @@ def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_it_goes_on_and_starts_again(machine: DirectoryMachine, tmp_path: Path) -> None:
-    """Over folds and a lost tree."""
+def test_a_restored_store_accepts_writes_and_recovers_from_power_loss(
+    machine: DirectoryMachine, tmp_path: Path
+) -> None:
     _, store = restored(machine.directory, tmp_path / "new")
     grow(store, 2_100)
     state = store.machine.applied_index, store.machine.digest
@@ -196,8 +200,9 @@ def test_it_goes_on_and_starts_again(machine: DirectoryMachine, tmp_path: Path) 
     store.close(clean=True)
 
 
-def test_nothing_is_restored_over_anything(machine: DirectoryMachine, tmp_path: Path) -> None:
-    """Nor from a node that runs, nor from what is no node's."""
+def test_a_restore_rejects_a_non_empty_target_and_an_invalid_or_locked_source(
+    machine: DirectoryMachine, tmp_path: Path
+) -> None:
     target = tmp_path / "new"
     target.mkdir()
     (target / "notes").touch()
@@ -212,9 +217,10 @@ def test_nothing_is_restored_over_anything(machine: DirectoryMachine, tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) -> None:
-    """The older snapshot serves if the newer one is damaged; what is left behind by a restore that
-    failed is no new node."""
+def test_a_restore_falls_back_to_an_older_snapshot_or_raises_corruption_error(
+    machine: DirectoryMachine, tmp_path: Path
+) -> None:
+    """A failed restore leaves no data that a server could start from."""
     older, newer = sorted((machine.directory / "snapshots").iterdir())
     newer.write_bytes(newer.read_bytes()[:-40])
     with pytest.raises(CorruptionError, match="not a coord snapshot"):
@@ -232,7 +238,7 @@ def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_each_restore_of_one_backup_is_a_newer_cluster(machine, tmp_path):
+def test_each_restore_of_a_backup_gets_a_new_cluster_id_and_a_higher_revision(machine, tmp_path):
     """A clock behind the backup's newest write is refused and leaves the directory usable."""
     backup = max((machine.directory / "snapshots").iterdir())
     first = restore(backup, tmp_path / "a", os.urandom, WALL_MS)
@@ -250,7 +256,7 @@ def test_each_restore_of_one_backup_is_a_newer_cluster(machine, tmp_path):
 
 
 def test_an_earlier_write_under_a_wrong_clock_does_not_count_as_the_newest():
-    """Its time in the future used to block every restore until then."""
+    """Otherwise its timestamp in the future would block every restore until that time."""
     log = Log(MemoryEnvironment())
     log.now_ms = 60 * 86_400_000
     log.create("/wrong")
@@ -265,8 +271,8 @@ def test_an_earlier_write_under_a_wrong_clock_does_not_count_as_the_newest():
 
 
 @pytest.mark.slow
-def test_revocations_of_both_directories_stay_in_force(machine, tmp_path):
-    """A server may be the only one that still has a list."""
+def test_a_restore_keeps_the_revocation_lists_of_both_source_and_target(machine, tmp_path):
+    """A server may hold the only remaining copy of a list."""
     target = tmp_path / "new"
     target.mkdir()
     (target / "revoked.pem").write_text("own\n")
@@ -277,8 +283,8 @@ def test_revocations_of_both_directories_stay_in_force(machine, tmp_path):
     assert (target / "revoked.pem").read_text() == "own\nsource\n"
 
 
-def test_a_failed_read_does_not_hide_the_former_cluster(tmp_path):
-    """Another restore would forget that the cluster was seen running."""
+def test_a_read_error_in_the_former_cluster_file_raises_storage_error(tmp_path):
+    """Otherwise another restore would lose the record that the former cluster was seen running."""
     file = tmp_path / former_cluster.FILE_NAME
     file.write_text("damaged")
     with failing_once(file), pytest.raises(StorageError, match=r"Input/output error$"):
@@ -287,8 +293,8 @@ def test_a_failed_read_does_not_hide_the_former_cluster(tmp_path):
 
 
 @pytest.mark.slow
-def test_an_unreadable_log_is_not_replaced_without_a_warning(machine, tmp_path):
-    """Setting the log aside forgets the peers that the restored server has to wait for."""
+def test_restore_with_replace_fails_if_the_targets_log_cannot_be_read(machine, tmp_path):
+    """Setting the log aside would lose the list of peers that the restored server must wait for."""
     target = tmp_path / "target"
     restore(machine.directory, target, os.urandom, WALL_MS)
     with (

@@ -12,8 +12,8 @@ FAR_FUTURE = 10 * NOW
 
 
 @pytest.mark.parametrize("source", [5, 2**33 + 5, start_revision(5, 0, NOW - 1) + 5])
-def test_restores_a_millisecond_apart_do_not_overlap(source):
-    """Also if the source was itself restored, by an earlier release or a moment ago."""
+def test_restores_a_millisecond_apart_start_more_than_1000_revisions_apart(source):
+    """This also holds if the source was itself restored, by an earlier release or a moment ago."""
     first, second = (start_revision(source, NOW, NOW + later) for later in (0, 1))
     assert source < first < first + 1_000 < second < 2**53
 
@@ -27,14 +27,16 @@ def test_restores_a_millisecond_apart_do_not_overlap(source):
         (5, FAR_FUTURE, "future"),
     ],
 )
-def test_an_unusable_clock_needs_a_floor(source, wall_ms, message):
-    """Guessing could reissue tokens."""
+def test_an_implausible_clock_is_rejected_unless_a_revision_floor_is_given(
+    source, wall_ms, message
+):
+    """Guessing a revision could reissue fencing tokens."""
     with pytest.raises(ConfigError, match=message):
         start_revision(source, NOW, wall_ms)
     assert start_revision(source, NOW, wall_ms, 2**52 + 1) == 2**52 + 1_024
 
 
-def test_a_floor_never_lowers_the_revision():
+def test_a_revision_floor_below_the_clock_based_revision_has_no_effect():
     """An earlier restore may have used the clock."""
     assert start_revision(5, 0, NOW, 6) == start_revision(5, 0, NOW)
 

@@ -24,14 +24,14 @@ def calls(monkeypatch):
     return calls
 
 
-def test_the_drive_cache_is_flushed(calls):
-    """A plain fsync would not do that."""
+def test_sync_data_flushes_the_drive_cache_with_f_fullfsync(calls):
+    """On macOS, a plain fsync does not flush that cache."""
     durability.sync_data(7)
     calls.fcntl.assert_called_once_with(7, 51)
     calls.fsync.assert_not_called()
 
 
-def test_only_an_unsupported_flush_falls_back(calls):
+def test_sync_falls_back_to_fsync_only_if_f_fullfsync_is_unsupported(calls):
     """An I/O error must reach the caller."""
     calls.fcntl.side_effect = [OSError(errno.ENOTSUP, ""), OSError(errno.EIO, "broken")]
     durability.sync_all(7)
@@ -41,8 +41,7 @@ def test_only_an_unsupported_flush_falls_back(calls):
 
 
 @pytest.mark.usefixtures("calls")
-def test_space_is_allocated_by_writing(tmp_path):
-    """The file has its size and no holes."""
+def test_allocate_creates_a_file_without_holes_when_posix_fallocate_is_missing(tmp_path):
     with (tmp_path / "reserve").open("wb") as file:
         durability.allocate(file.fileno(), 1_500_000)
         stat = os.fstat(file.fileno())

@@ -1,4 +1,4 @@
-"""The key-value seam: one behaviour, two implementations, compared with a plain dict."""
+"""The key-value interface behaves alike on LMDB, on LMDB with a redo file, and in memory."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from tests.support.store.tree_fixtures import make_lmdb
 MAP_BYTES = 64 * 1024 * 1024
 PAGE = 4096
 LEAF = 2
-"""What LMDB calls a page with records."""
+"""LMDB's flag for a leaf page."""
 LAST_PAGE_AT = 136
-"""Where a meta page says which page is the last."""
+"""The offset of the last page's number in a meta page."""
 DIES_READING = """
 import os, signal, sys
 from pathlib import Path
@@ -39,7 +39,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def make_redo(directory: Path) -> Environment:
-    """An environment in front of LMDB, whose redo file is so small that it turns all the time."""
+    """LMDB with a redo file so small that it constantly switches between its halves."""
     create_environment(directory, map_bytes=MAP_BYTES)
     return open_log(directory, map_bytes=MAP_BYTES, half_bytes=2 * BLOCK)
 
@@ -65,8 +65,7 @@ def fill(env: Environment, table: Table, *keys: bytes) -> None:
         txn.commit()
 
 
-def test_get_returns_what_was_put(env: Environment) -> None:
-    """A committed value is found, an unknown key is None, an empty value is a value."""
+def test_get_distinguishes_an_empty_value_from_a_missing_key(env: Environment) -> None:
     table = env.table("t")
     with env.write() as txn:
         txn.put(b"a", b"", db=table)
@@ -77,7 +76,6 @@ def test_get_returns_what_was_put(env: Environment) -> None:
 
 
 def test_reader_is_isolated_until_refreshed(env: Environment) -> None:
-    """A reader keeps seeing its state while commits go on, and the newest one after refresh."""
     table = env.table("t")
     reader = env.read()
     fill(env, table, b"a")
@@ -87,8 +85,7 @@ def test_reader_is_isolated_until_refreshed(env: Environment) -> None:
     reader.close()
 
 
-def test_writer_sees_its_changes_and_nobody_else(env: Environment) -> None:
-    """Uncommitted changes are visible in their transaction only, in lookups, scans and counts."""
+def test_uncommitted_changes_are_visible_only_in_their_transaction(env: Environment) -> None:
     table = env.table("t")
     fill(env, table, b"a", b"c")
     with env.write() as txn, env.read() as reader:
@@ -100,8 +97,7 @@ def test_writer_sees_its_changes_and_nobody_else(env: Environment) -> None:
         assert (txn.count(table), reader.count(table)) == (3, 2)
 
 
-def test_abort_and_leaving_the_block_drop_changes(env: Environment) -> None:
-    """Without a commit nothing stays, and the next writer may begin."""
+def test_abort_or_leaving_the_with_block_discards_uncommitted_changes(env: Environment) -> None:
     table = env.table("t")
     with env.write() as txn:
         txn.put(b"a", b"1", db=table)
@@ -113,8 +109,7 @@ def test_abort_and_leaving_the_block_drop_changes(env: Environment) -> None:
         assert reader.count(table) == 0
 
 
-def test_delete_tells_whether_there_was_something(env: Environment) -> None:
-    """Deleting a missing key is False and harmless."""
+def test_delete_returns_whether_the_key_existed(env: Environment) -> None:
     table = env.table("t")
     fill(env, table, b"a")
     with env.write() as txn:
@@ -139,7 +134,9 @@ def test_delete_tells_whether_there_was_something(env: Environment) -> None:
 def test_scan_ranges(
     env: Environment, start: bytes, stop: bytes | None, expected: list[bytes]
 ) -> None:
-    """A scan yields start <= key < stop ascending, a scan back the same records descending."""
+    """``scan`` yields start <= key < stop in ascending order, and ``scan_back`` in descending
+    order.
+    """
     table = env.table("t")
     fill(env, table, b"a", b"b", b"bb", b"d")
     with env.read() as txn:
@@ -148,8 +145,7 @@ def test_scan_ranges(
         assert list(txn.scan_keys(table, start, stop)) == expected
 
 
-def test_scan_may_stop_early(env: Environment) -> None:
-    """A consumer that stops leaves a transaction that still works and can be committed."""
+def test_a_transaction_can_be_committed_after_an_unfinished_scan(env: Environment) -> None:
     table = env.table("t")
     fill(env, table, b"a", b"b")
     with env.write() as txn:
@@ -163,15 +159,15 @@ def test_scan_may_stop_early(env: Environment) -> None:
 
 
 def test_scan_of_an_empty_table(env: Environment) -> None:
-    """An empty table has no first and no last record."""
     table = env.table("t")
     with env.read() as txn:
         assert list(txn.scan(table, b"")) == []
         assert list(txn.scan_back(table, b"", b"z")) == []
 
 
-def test_keys_below_everything_that_was_deleted(env: Environment) -> None:
-    """Deleting the lowest records and adding lower ones keeps lookups and order right."""
+def test_low_keys_inserted_after_deleting_the_lowest_records_are_found_in_order(
+    env: Environment,
+) -> None:
     table = env.table("t")
     fill(env, table, *(b"%04d" % number for number in range(1_000)))
     with env.write() as txn:
@@ -188,7 +184,6 @@ def test_keys_below_everything_that_was_deleted(env: Environment) -> None:
 
 
 def test_tables_are_separate(env: Environment) -> None:
-    """The same key in two tables is two records; a table opened twice is the same."""
     one, two = env.table("one"), env.table("two")
     fill(env, one, b"a")
     with env.read() as txn:
@@ -197,8 +192,7 @@ def test_tables_are_separate(env: Environment) -> None:
 
 
 @pytest.mark.parametrize("env", [make_lmdb, make_memory], ids=["lmdb", "memory"], indirect=True)
-def test_used_bytes_follow_the_records(env: Environment) -> None:
-    """Used bytes grow with what is stored and fall when it is deleted."""
+def test_used_bytes_grows_with_puts_and_shrinks_with_deletes(env: Environment) -> None:
     table = env.table("t")
     before = env.used_bytes()
     with env.write() as txn:
@@ -214,15 +208,15 @@ def test_used_bytes_follow_the_records(env: Environment) -> None:
     assert env.used_bytes() < before + 8192
 
 
-def test_memory_refuses_a_second_writer() -> None:
-    """In one thread a second writer would wait for ever, so the memory twin calls it a fault."""
+def test_the_memory_environment_rejects_a_second_write_transaction() -> None:
+    """In LMDB, a second writer in the same thread would wait for ever."""
     env = MemoryEnvironment()
     with env.write(), pytest.raises(AssertionError, match="two write transactions"):
         env.write()
 
 
-def test_memory_refuses_writing_under_a_scan() -> None:
-    """Changing a table while a scan of it is open is a fault that LMDB would not report."""
+def test_the_memory_environment_detects_a_write_during_a_scan() -> None:
+    """This is a bug in the caller that LMDB would not report."""
     env = MemoryEnvironment()
     table = env.table("t")
     fill(env, table, b"a", b"b")
@@ -234,8 +228,8 @@ def test_memory_refuses_writing_under_a_scan() -> None:
             next(scan)
 
 
-def test_memory_keeps_pending_commits_in_order() -> None:
-    """Un-synced commits are images that a crash may fall back to; a sync makes them durable."""
+def test_the_memory_environment_keeps_an_image_of_each_unsynced_commit_until_sync() -> None:
+    """A simulated crash may revert to any of these images."""
     env = MemoryEnvironment(sync=False, keep_pending=True)
     table = env.table("t")
     env.sync()
@@ -249,8 +243,7 @@ def test_memory_keeps_pending_commits_in_order() -> None:
     assert MemoryEnvironment(env.durable_image()).read().count(table) == 2
 
 
-def test_memory_injected_commit_fault_publishes_nothing() -> None:
-    """A commit that fails raises StorageError and leaves the old state."""
+def test_an_injected_commit_error_raises_storage_error_and_changes_nothing() -> None:
     env = MemoryEnvironment()
     table = env.table("t")
     env.commit_error = OSError(5, "Input/output error")
@@ -261,7 +254,6 @@ def test_memory_injected_commit_fault_publishes_nothing() -> None:
 
 
 def test_lmdb_survives_reopening(tmp_path: Path) -> None:
-    """Committed records are there after the environment is closed and opened again."""
     env = make_lmdb(tmp_path / "env")
     fill(env, env.table("t"), b"a")
     env.close()
@@ -272,8 +264,7 @@ def test_lmdb_survives_reopening(tmp_path: Path) -> None:
     again.close()
 
 
-def test_lmdb_leftovers_of_a_torn_creation_do_not_matter(tmp_path: Path) -> None:
-    """A creation that died before its rename is started over."""
+def test_lmdb_creation_discards_the_leftovers_of_an_interrupted_creation(tmp_path: Path) -> None:
     (tmp_path / "env.new").mkdir()
     (tmp_path / "env.new" / DATA_FILE).write_bytes(b"half a page")
     env = make_lmdb(tmp_path / "env")
@@ -290,10 +281,9 @@ def test_lmdb_leftovers_of_a_torn_creation_do_not_matter(tmp_path: Path) -> None
         (b"garbage!" * 2048, "not a readable LMDB 0.9 file"),
     ],
 )
-def test_lmdb_damaged_file_is_not_taken_for_a_new_one(
+def test_lmdb_missing_empty_or_invalid_data_file_raises_corruption_error(
     tmp_path: Path, content: bytes | None, message: str
 ) -> None:
-    """A missing, empty or foreign data file in an existing directory is corruption."""
     make_lmdb(tmp_path / "env").close()
     file = tmp_path / "env" / DATA_FILE
     file.unlink()
@@ -320,8 +310,12 @@ def numbered(number: int) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["scan", "scan_keys", "scan_back"])
-def test_lmdb_a_scan_does_not_begin_outside_its_range(tmp_path: Path, kind: str) -> None:
-    """Where a range begins between two pages LMDB goes on with the neighbour, whatever that is."""
+def test_lmdb_scan_that_starts_on_a_misplaced_page_raises_corruption_error(
+    tmp_path: Path, kind: str
+) -> None:
+    """If a range starts between two pages, LMDB moves to the next page without checking
+    its keys.
+    """
     env = make_lmdb(tmp_path / "env")
     fill(env, env.table("t"), *map(numbered, range(100)))
     env.close()
@@ -344,8 +338,8 @@ def test_lmdb_a_scan_does_not_begin_outside_its_range(tmp_path: Path, kind: str)
     again.close()
 
 
-def test_lmdb_a_file_that_outgrew_its_only_writer_is_damaged(tmp_path: Path) -> None:
-    """The meta pages name a last page beyond the map: nobody else can have written there."""
+def test_lmdb_last_page_beyond_the_map_raises_corruption_error(tmp_path: Path) -> None:
+    """This process is the only writer, so no other process can have grown the file."""
     create_environment(tmp_path / "env", map_bytes=MAP_BYTES)
     env = open_environment(tmp_path / "env", sync=True, map_bytes=MAP_BYTES)
     with (tmp_path / "env" / DATA_FILE).open("r+b") as file:
@@ -359,8 +353,8 @@ def test_lmdb_a_file_that_outgrew_its_only_writer_is_damaged(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_lmdb_a_reader_that_was_killed_pins_nothing(tmp_path: Path) -> None:
-    """Whoever checks the file in use may be ended by anybody: its pages are used again."""
+def test_lmdb_reuses_the_pages_of_a_reader_that_was_killed(tmp_path: Path) -> None:
+    """A process that verifies the live file can be killed at any time."""
     offset = tmp_path / "env"
     env = make_lmdb(offset)
     table = env.table("t")

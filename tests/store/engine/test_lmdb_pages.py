@@ -10,7 +10,7 @@ from coord.store.engine.lmdb_pages import Pages
 
 
 def test_reads_what_the_library_wrote(tmp_path):
-    """A tree of several levels with small and large values, and an empty table."""
+    """The file has an empty table and a B-tree of several levels with small and large values."""
     rng = random.Random(1)
     sizes = (0, 10, 900, 2_030, 9_000)
     rows = {rng.randbytes(rng.randint(1, 500)): rng.randbytes(it) for it in sizes * 200}

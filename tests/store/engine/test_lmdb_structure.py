@@ -14,8 +14,8 @@ from coord.store.engine.lmdb_structure import structural_problems
 
 
 @pytest.mark.skipif(mmap.PAGESIZE != 4_096, reason="the sizes are chosen for pages of 4 KiB")
-def test_a_shrinking_free_list_is_not_damage(tmp_path):
-    """After a large delete, a commit can leave a free list record with a spare page."""
+def test_a_spare_page_in_a_free_list_record_is_not_reported_as_corruption(tmp_path):
+    """LMDB can leave such a page after a large delete."""
     rejected, random = 0, Random(103)
     with lmdb.open(str(tmp_path), map_size=2**30, sync=False, lib_version=0) as env:
         with env.begin(write=True) as txn:
@@ -32,7 +32,7 @@ def test_a_shrinking_free_list_is_not_damage(tmp_path):
 
 @pytest.mark.parametrize("pages", [2, 3, 4, 5, 6])
 def test_the_page_count_of_a_shrunk_value_must_be_right(tmp_path, pages):
-    """It occupies five pages and needs three."""
+    """The value still occupies five pages, although it needs only three."""
     with lmdb.open(str(tmp_path), sync=False, lib_version=0) as env, env.begin(write=True) as txn:
         txn.put(b"key", bytes(4 * env.stat()["psize"]))
         txn.put(b"key", b"marker" + bytes(2 * env.stat()["psize"]))

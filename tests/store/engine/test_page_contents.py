@@ -1,4 +1,4 @@
-"""The files hold only what was stored."""
+"""LMDB's files contain no leftover process memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Long work beside the loop: results and errors come back, faults of the program are raised."""
+"""Workers run long jobs off the event loop, and deliver their results and errors on it."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ def made(request: pytest.FixtureRequest) -> tuple[Worker, SimpleQueue[Call]]:
     return request.param(posted.put), posted
 
 
-def test_results_and_expected_errors_come_back(made: tuple[Worker, SimpleQueue[Call]]) -> None:
-    """A result or an error of ours is handed over, on the loop and not before."""
+def test_a_result_or_coord_error_is_passed_to_the_callback_on_the_loop(
+    made: tuple[Worker, SimpleQueue[Call]],
+) -> None:
     worker, posted = made
     got: list[int | CoordError] = []
 
@@ -44,10 +45,12 @@ def test_results_and_expected_errors_come_back(made: tuple[Worker, SimpleQueue[C
     assert str(got[1]) == "full"
 
 
-def test_a_fault_of_the_program_is_raised_on_the_loop(
+def test_an_unexpected_exception_in_a_job_is_raised_on_the_loop(
     made: tuple[Worker, SimpleQueue[Call]],
 ) -> None:
-    """An assertion that fails in a job is not taken for a failed snapshot."""
+    """A failed assertion must not be mistaken for an ordinary failure, such as a failed
+    snapshot.
+    """
     worker, posted = made
 
     def fail() -> int:
@@ -58,8 +61,7 @@ def test_a_fault_of_the_program_is_raised_on_the_loop(
         posted.get(timeout=20)()
 
 
-def test_jobs_run_beside_the_loop() -> None:
-    """A running job is seen by ``wait`` and does not hold up its caller."""
+def test_thread_worker_runs_a_job_on_another_thread_without_blocking_the_caller() -> None:
     posted: SimpleQueue[Call] = SimpleQueue()
     worker, proceed = ThreadWorker(posted.put), Event()
     assert worker.wait(0)
@@ -77,10 +79,10 @@ def test_jobs_run_beside_the_loop() -> None:
     assert got == [False]
 
 
-def test_a_clean_stop_does_not_wait_for_a_long_copy(
+def test_a_clean_shutdown_does_not_wait_for_a_running_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The tree is synced and declared clean although a snapshot is still being copied from it."""
+    """The tree is still synced and marked as clean."""
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 20)
@@ -108,8 +110,8 @@ def test_a_clean_stop_does_not_wait_for_a_long_copy(
     store.close(clean=True)
 
 
-def test_the_simulated_store_needs_no_lmdb() -> None:
-    """The simulator runs where LMDB is not installed."""
+def test_the_simulated_store_does_not_import_lmdb() -> None:
+    """The simulator must run where LMDB is not installed."""
     root = Path(__file__).parents[3]
     code = "import sys, coord.store.memory_store; sys.exit('lmdb' in sys.modules)"
     environment = {**os.environ, "PYTHONPATH": str(root)}

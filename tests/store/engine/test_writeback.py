@@ -69,8 +69,8 @@ def test_commits_succeed_when_no_thread_can_start(tmp_path, monkeypatch):
     env.close()
 
 
-def test_a_slow_writeback_is_not_awaited_for_ever(tmp_path, monkeypatch):
-    """Apply stops behind a flush that waits."""
+def test_waiting_for_a_slow_writeback_times_out(tmp_path, monkeypatch):
+    """A flush that kept waiting would block apply."""
     ended = Event()
     monkeypatch.setattr(writeback, "start_writeback", lambda *_: ended.wait())
     monkeypatch.setattr(writeback, "time", SimpleNamespace(monotonic=lambda: 0.0))
@@ -90,7 +90,7 @@ def test_a_slow_writeback_is_not_awaited_for_ever(tmp_path, monkeypatch):
 
 
 def test_large_values_in_reused_pages_are_written_back(tmp_path, monkeypatch):
-    """The file has stopped growing, and the kernel wrote all of it in one burst."""
+    """The file has stopped growing, so the kernel would otherwise write all of it in one burst."""
     spans = []
     monkeypatch.setattr(writeback, "start_writeback", lambda *it: spans.append(it[1:]))
     lmdb_kv.create_environment(tmp_path / "env", map_bytes=1 << 30)
@@ -110,7 +110,9 @@ def test_large_values_in_reused_pages_are_written_back(tmp_path, monkeypatch):
 
 
 def test_a_long_commit_is_written_back_while_it_runs(tmp_path, monkeypatch):
-    """All of its pages were dirty at once, and a sync by any process then stalled the log."""
+    """Otherwise all its pages would be dirty at once, and a sync by any process would stall the
+    log.
+    """
     spans, file = Queue(), tmp_path / "file"
     monkeypatch.setattr(writeback, "start_writeback", lambda *it: spans.put(it[1:]))
     file.touch()
@@ -128,8 +130,8 @@ def test_a_long_commit_is_written_back_while_it_runs(tmp_path, monkeypatch):
     assert not tracker.is_busy()
 
 
-def test_a_commit_during_writeback_does_not_wait_for_another_commit(tmp_path, monkeypatch):
-    """Its pages stayed dirty if it was the last one."""
+def test_a_commit_during_writeback_is_written_back_without_a_further_commit(tmp_path, monkeypatch):
+    """Otherwise the pages of the last commit would stay dirty."""
     spans, may_end, file = Queue(), Event(), tmp_path / "file"
     monkeypatch.setattr(
         writeback, "start_writeback", lambda *it: (spans.put(it[1:]), may_end.wait())

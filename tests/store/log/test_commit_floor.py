@@ -1,4 +1,7 @@
-"""A log that is an older version of itself is sound in every record, and found out or mended."""
+"""Detecting a log that has reverted to an older version, although all its checksums are valid.
+
+The commit floor (``log/commits``) records the number and checksum of the newest durable commit.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,7 @@ def grown(directory: Path) -> tuple[dict[str, bytes], dict[str, bytes]]:
 
 
 def put_back(file: Path, data: bytes, pages: list[int]) -> None:
-    """Let these pages be what they were."""
+    """Restore these pages of the file from ``data``."""
     with file.open("r+b") as handle:
         for page in pages:
             handle.seek(page * PAGE)
@@ -70,9 +73,10 @@ def changed(before: bytes, after: bytes) -> list[int]:
     ]
 
 
-def test_a_commit_that_is_gone_is_missed(tmp_path: Path) -> None:
-    """The newest record is what stood there before: a write that the disk lost. Every checksum is
-    right, and the vote would be forgotten."""
+def test_losing_the_newest_redo_record_raises_corruption_error(tmp_path: Path) -> None:
+    """All checksums are still valid, so the vote in that record would otherwise be lost
+    silently.
+    """
     log = tmp_path / "log"
     before, after = grown(log)
     assert before[DATA_FILE] == after[DATA_FILE]
@@ -81,8 +85,7 @@ def test_a_commit_that_is_gone_is_missed(tmp_path: Path) -> None:
         opened(log)
 
 
-def test_whole_files_that_are_older_are_missed(tmp_path: Path) -> None:
-    """Not a page but everything comes back as it was."""
+def test_reverting_whole_log_files_raises_corruption_error(tmp_path: Path) -> None:
     log = tmp_path / "log"
     before, _ = grown(log)
     for name in FILES:
@@ -91,8 +94,8 @@ def test_whole_files_that_are_older_are_missed(tmp_path: Path) -> None:
         opened(log)
 
 
-def test_without_evidence_nothing_is_claimed(tmp_path: Path) -> None:
-    """After a power loss the floor may be older than the file, empty, torn or gone."""
+def test_the_log_opens_if_the_floor_file_is_missing_or_invalid(tmp_path: Path) -> None:
+    """The file is never synced, so a power loss can leave it in any of these states."""
     log = tmp_path / "log"
     grown(log)
     floor = (log / FLOOR_FILE).read_bytes()
@@ -103,8 +106,7 @@ def test_without_evidence_nothing_is_claimed(tmp_path: Path) -> None:
     assert opened(log).initial_state()[0].term == 6
 
 
-def test_it_remembers_across_processes(tmp_path: Path) -> None:
-    """Number and witness of the newest commit, and nothing torn."""
+def test_the_commit_number_and_checksum_survive_reopening(tmp_path: Path) -> None:
     floor = CommitFloor(tmp_path)
     assert (floor.number, floor.commit_checksum) == (0, 0)
     floor.reached(7, 0xFFFFFFFF)
@@ -116,9 +118,7 @@ def test_it_remembers_across_processes(tmp_path: Path) -> None:
     again.close()
 
 
-def test_any_page_that_is_older_is_missed(tmp_path: Path) -> None:
-    """Each page that a clean stop wrote is in turn what it was before: damage, or no difference;
-    never another vote."""
+def test_reverting_any_one_page_raises_corruption_error_or_has_no_effect(tmp_path: Path) -> None:
     clean = tmp_path / "clean"
     grown(clean)
     before = (clean / DATA_FILE).read_bytes()
@@ -137,8 +137,7 @@ def test_any_page_that_is_older_is_missed(tmp_path: Path) -> None:
         assert found.last_index() == 8
 
 
-def test_a_commit_that_changed_nothing_is_not_expected_to_be_found(tmp_path: Path) -> None:
-    """It is none."""
+def test_an_empty_commit_is_not_reported_as_lost_on_reopening(tmp_path: Path) -> None:
     directory = tmp_path / "log"
     env = lmdb_log_env(directory, sync=True)
     for _ in range(2):

@@ -1,5 +1,4 @@
-"""The writer without a thread: order, grouping, turns of the redo file, failure, and a fact that is
-written in between."""
+"""The log writer that uses direct I/O: ordering, group commit, errors, and the thread fallback."""
 
 from __future__ import annotations
 
@@ -32,7 +31,7 @@ from tests.support.store.log_fixtures import (
 
 
 class Bench:
-    """A log with its writer. ``done``: what was reported, in order."""
+    """A log with its writer. ``done`` lists the completed writes in order."""
 
     def __init__(self, env: RedoEnvironment) -> None:
         self.env = env
@@ -50,7 +49,7 @@ class Bench:
         return lambda error: self.done.append((index, error))
 
     def wait(self, count: int) -> None:
-        """Until so many were reported."""
+        """Run the loop until ``count`` writes have completed."""
         while len(self.done) < count:
             self.loop.turn()
 
@@ -63,7 +62,7 @@ class Bench:
 
 @pytest.fixture(params=[lmdb_log_env, redo_log_env], ids=["large", "small"])
 def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
-    """With a redo file as it is, and with one that turns all the time."""
+    """With a redo file of normal size, and with one so small that it constantly switches halves."""
     if request.param is lmdb_log_env:
         env = lmdb_log_env(tmp_path / "log", sync=True)
     else:
@@ -74,8 +73,9 @@ def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
     made.close()
 
 
-def test_everything_is_reported_in_order_and_found_again(bench: Bench, tmp_path: Path) -> None:
-    """What gathers while a record is on its way shares the next one; sizes do not matter."""
+def test_writes_share_commits_and_complete_in_order_and_survive_reopening(
+    bench: Bench, tmp_path: Path
+) -> None:
     for index in range(1, 201):
         bench.submit(index, b"%d " % index * (1 if index % 9 else 3_000))
         if index % 7 == 0:
@@ -92,16 +92,15 @@ def test_everything_is_reported_in_order_and_found_again(bench: Bench, tmp_path:
     again.close()
 
 
-def test_nothing_is_there_before_it_is_durable(bench: Bench) -> None:
-    """The log does not know an entry whose record is on its way."""
+def test_an_entry_is_not_visible_until_it_is_durable(bench: Bench) -> None:
     bench.submit(1)
     assert bench.log.last_index() == 0
     bench.wait(1)
     assert bench.log.last_index() == 1
 
 
-def test_a_metadata_write_waits_for_what_is_on_its_way(bench: Bench) -> None:
-    """It is written here and now, behind it; the report of what it waited for still comes."""
+def test_a_metadata_write_waits_for_the_commit_in_flight(bench: Bench) -> None:
+    """The callback of that commit must still be called."""
     for index in range(1, 40):
         bench.submit(index)
         shutdown_marker = CleanShutdownMarker(False, f"boot {index}", 1, 2, index)
@@ -113,7 +112,9 @@ def test_a_metadata_write_waits_for_what_is_on_its_way(bench: Bench) -> None:
 
 
 def test_the_log_is_written_when_no_thread_can_start(bench, monkeypatch):
-    """A record that does not fit in the current half left the log locked."""
+    """A record that does not fit in the current half needs a thread, and must not leave the log
+    locked.
+    """
 
     def refuse(_thread):
         raise RuntimeError("can't start new thread")
@@ -150,8 +151,7 @@ def test_close_waits_for_a_commit_that_runs_on_a_thread(bench, monkeypatch, tmp_
         assert read_all(RaftLog(again)) == [(1, 1, large)]
 
 
-def test_close_writes_what_is_queued(bench: Bench) -> None:
-    """What was submitted before is durable after it."""
+def test_close_commits_all_queued_writes(bench: Bench) -> None:
     for index in range(1, 60):
         bench.submit(index)
     bench.writer.close()
@@ -161,7 +161,7 @@ def test_close_writes_what_is_queued(bench: Bench) -> None:
 
 @pytest.mark.slow
 def test_an_idle_writer_finishes_a_compaction(bench: Bench) -> None:
-    """Records below the marker are deleted without further writes."""
+    """Compacted records are deleted even if no further writes arrive."""
     for index in range(1, 601):
         bench.log.write([LogWrite([make_slice(index, [b"x"])])])
     bench.log.set_snapshot(snapshot(600))
@@ -174,10 +174,9 @@ def test_an_idle_writer_finishes_a_compaction(bench: Bench) -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_failed_write_fails_and_ends_everything(
+def test_a_disk_error_fails_the_current_and_the_queued_write(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Those that waited for it, and all that follow."""
     bench.submit(1)
     bench.wait(1)
     failure = OSError(5, "Input/output error")
@@ -220,9 +219,7 @@ def test_a_commit_that_raises_is_not_reported_as_durable(bench, monkeypatch, cal
     assert bench.log.last_index() == 1
 
 
-def test_a_failure_behind_the_commits_is_reported_by_the_next(bench: Bench) -> None:
-    """What LMDB could not take when half of the file was full fails whoever writes next, as a
-    failed write does, and nobody is left waiting for the log."""
+def test_a_background_checkpoint_failure_fails_all_later_writes(bench: Bench) -> None:
     bench.submit(1)
     bench.wait(1)
     bench.env.fail(StorageError("data.mdb: commit failed"))
@@ -245,18 +242,16 @@ def _failing(failure: OSError) -> Callable[[direct_io.DirectFile], OSError]:
     return fail
 
 
-def test_a_broken_rule_is_reported_too(bench: Bench) -> None:
-    """An assertion while the record is built is delivered like a failure of the disk."""
+def test_an_assertion_error_in_a_write_is_passed_to_its_callback(bench: Bench) -> None:
     bench.submit(5)
     bench.wait(1)
     assert isinstance(bench.done[0][1], AssertionError)
 
 
 @pytest.mark.uncompiled
-def test_a_thread_where_there_is_nothing_better(
+def test_the_thread_writer_is_used_if_direct_io_is_disabled_or_unavailable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Other systems, other environments, and whoever wants it so."""
     monkeypatch.setattr("coord.store.engine.file_system.kind_of", lambda _: "ext4")
     loop, env = SelectLoop(), lmdb_log_env(tmp_path / "log", sync=True)
     log = RaftLog(env)
@@ -278,7 +273,7 @@ def test_a_thread_where_there_is_nothing_better(
 
 
 @pytest.mark.parametrize("refused", [0, 2, 3], ids=["io_setup", "io_getevents", "io_submit"])
-def test_a_thread_where_a_system_call_is_refused(tmp_path, monkeypatch, refused):
+def test_the_thread_writer_is_used_if_an_async_io_system_call_fails(tmp_path, monkeypatch, refused):
     """A container can forbid any of them. The server must still start, and leak no file."""
     monkeypatch.setattr("coord.store.engine.file_system.kind_of", lambda _: "ext4")
     calls = list(direct_io._CALLS[platform.machine()])
@@ -307,10 +302,12 @@ def test_a_thread_where_a_system_call_is_refused(tmp_path, monkeypatch, refused)
         (None, ThreadLogWriter),
     ],
 )
-def test_a_thread_where_direct_writes_are_not_known_to_be_synced(
+def test_direct_io_is_used_only_on_ext4_and_xfs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str | None, expected: type
 ) -> None:
-    """A power loss would take acknowledged writes with it."""
+    """Elsewhere a direct write may not be synced, so a power loss could lose acknowledged
+    writes.
+    """
     monkeypatch.setattr("coord.store.engine.file_system.kind_of", lambda _: kind)
     loop, env = SelectLoop(), lmdb_log_env(tmp_path / "log", sync=True)
     writer = writer_of(RaftLog(env), loop.post, loop.watch, direct=True)

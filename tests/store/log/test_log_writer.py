@@ -1,4 +1,4 @@
-"""Group commit: order, grouping, failure, and what a kill leaves."""
+"""The log writer thread: ordering, group commit, errors, and recovery after a kill."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ROOT = Path(__file__).parents[3]
 
 
 class Loop:
-    """Stands for the event loop: completions run when the test says so."""
+    """A fake event loop, which runs callbacks only when the test calls ``run_one``."""
 
     def __init__(self) -> None:
         self.posted: SimpleQueue[Callable[[], None]] = SimpleQueue()
@@ -44,8 +44,7 @@ class Loop:
         self.posted.get(timeout=20)()
 
 
-def test_completions_come_in_order_and_after_durability(tmp_path: Path) -> None:
-    """Every write is reported once, in the order submitted, when the log already holds it."""
+def test_callbacks_run_once_in_submission_order_after_the_write_is_durable(tmp_path: Path) -> None:
     env = lmdb_log_env(tmp_path / "log", sync=True)
     log, loop = RaftLog(env), Loop()
     writer = ThreadLogWriter(log, loop.posted.put)
@@ -75,8 +74,7 @@ def _note(done: list[int], index: int, error: BaseException | None) -> None:
 
 
 @pytest.mark.uncompiled
-def test_what_gathers_during_a_commit_goes_into_one_transaction() -> None:
-    """Writes queued while a transaction is under way share the next one and its completion."""
+def test_writes_queued_during_a_commit_share_the_next_commit() -> None:
     log, loop = RaftLog(memory_log_env()), Loop()
     log.write([])
     entered, proceed = Event(), Event()
@@ -104,7 +102,6 @@ def test_what_gathers_during_a_commit_goes_into_one_transaction() -> None:
 
 
 def test_a_failed_commit_fails_its_writes_and_all_later_ones() -> None:
-    """Nothing is acknowledged any more once the disk has failed."""
     env = memory_log_env()
     log, loop = RaftLog(env), Loop()
     env.commit_error = OSError(5, "Input/output error")
@@ -120,8 +117,7 @@ def test_a_failed_commit_fails_its_writes_and_all_later_ones() -> None:
     writer.close()
 
 
-def test_a_broken_rule_reaches_the_loop_too() -> None:
-    """An assertion in the writer thread is delivered like a failure of the disk."""
+def test_an_assertion_error_in_the_writer_thread_is_passed_to_the_callback() -> None:
     loop = Loop()
     writer = ThreadLogWriter(RaftLog(memory_log_env()), loop.posted.put)
     errors: list[BaseException | None] = []
@@ -132,7 +128,6 @@ def test_a_broken_rule_reaches_the_loop_too() -> None:
 
 
 def test_close_drains_the_queue(tmp_path: Path) -> None:
-    """What was submitted before the close is durable after it."""
     env = lmdb_log_env(tmp_path / "log", sync=True)
     log, loop = RaftLog(env), Loop()
     writer = ThreadLogWriter(log, loop.posted.put)
@@ -145,7 +140,7 @@ def test_close_drains_the_queue(tmp_path: Path) -> None:
 
 
 def test_an_idle_writer_finishes_a_compaction() -> None:
-    """Records below the marker are deleted without further writes."""
+    """Compacted records are deleted even if no further writes arrive."""
     env = memory_log_env()
     log, loop = RaftLog(env), Loop()
     log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 2001)])
@@ -163,7 +158,6 @@ def test_an_idle_writer_finishes_a_compaction() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("lines", [1, 2, 7, 23, 60])
 def test_kill_loses_nothing_acknowledged(tmp_path: Path, lines: int) -> None:
-    """After kill -9 at any point the log opens, is whole, and holds what was acknowledged."""
     child = subprocess.Popen(
         [sys.executable, "-m", "tests.store.log_child", str(tmp_path / "log")],
         stdout=subprocess.PIPE,
@@ -182,7 +176,7 @@ def test_kill_loses_nothing_acknowledged(tmp_path: Path, lines: int) -> None:
     env = open_log(tmp_path / "log", map_bytes=MAP_BYTES)
     log = RaftLog(env)
     entries = read_all(log)
-    # The write under way when the kill hit may be there too: it may have cut or truncated.
+    # The write in flight at the kill may be stored too, and may have compacted or truncated.
     newer = log.initial_state()[0].term > term
     assert log.initial_state()[0].term >= term
     assert log.last_index() >= last or newer
@@ -218,9 +212,9 @@ except StorageError as error:
 """
 
 
-def test_a_full_disk_fails_the_commit_and_loses_nothing(tmp_path: Path) -> None:
-    """A commit that finds no room raises, so does every later one, and what was acknowledged
-    before is whole."""
+def test_a_full_disk_fails_all_further_commits_and_loses_no_acknowledged_entry(
+    tmp_path: Path,
+) -> None:
     done = subprocess.run(
         [sys.executable, "-c", FULL_DISK, str(tmp_path / "log")],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""The durable log against a model, and against damage."""
+"""The durable Raft log: appends, compaction, corruption detection, and comparison with a model."""
 
 from __future__ import annotations
 
@@ -57,12 +57,11 @@ def env(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Environment]
 
 
 def numbered(first: int, count: int) -> list[bytes]:
-    """Payloads that tell their index."""
+    """Payloads that contain their index."""
     return [b"entry %d" % (first + at) for at in range(count)]
 
 
 def test_new_log_is_empty(env: Environment) -> None:
-    """A new log has no vote, no members, no entries, and knows whose it is."""
     log = RaftLog(env)
     assert log.is_empty()
     assert log.initial_state()[0] == HardState()
@@ -72,7 +71,6 @@ def test_new_log_is_empty(env: Environment) -> None:
 
 
 def test_entries_and_hard_state_survive_reopening(env: Environment) -> None:
-    """What one write holds is there together after reopening."""
     log = RaftLog(env)
     state = HardState(Term(3), NodeId(2))
     log.write([LogWrite([make_slice(1, numbered(1, 3), term=2)], state, MEMBERS)])
@@ -84,8 +82,7 @@ def test_entries_and_hard_state_survive_reopening(env: Environment) -> None:
     assert not again.is_empty()
 
 
-def test_one_batch_is_one_commit_in_order() -> None:
-    """Later writes of a batch may truncate earlier ones; an injected fault drops all of them."""
+def test_writes_of_a_batch_apply_in_order_and_a_failed_commit_stores_nothing() -> None:
     env = memory_log_env()
     log = RaftLog(env)
     log.write(
@@ -99,7 +96,6 @@ def test_one_batch_is_one_commit_in_order() -> None:
 
 
 def test_after_a_failed_commit_every_write_fails() -> None:
-    """A failed commit is fatal: the log never tries again in this process."""
     env = memory_log_env()
     log = RaftLog(env)
     env.commit_error = OSError(5, "Input/output error")
@@ -111,7 +107,6 @@ def test_after_a_failed_commit_every_write_fails() -> None:
 
 
 def test_truncation_inside_a_slice_keeps_its_prefix(env: Environment) -> None:
-    """Entries replaced from the middle of a run on leave those before them as they were."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 10))
     append(log, 11, numbered(11, 10))
@@ -122,16 +117,14 @@ def test_truncation_inside_a_slice_keeps_its_prefix(env: Environment) -> None:
         assert (view.term(Index(5)), view.term(Index(6)), view.term(Index(7))) == (1, 2, None)
 
 
-def test_a_gap_is_refused(env: Environment) -> None:
-    """Entries that do not follow the last one are a fault of the caller."""
+def test_an_append_that_skips_an_index_is_rejected(env: Environment) -> None:
     log = RaftLog(env)
     append(log, 1, [b"a"])
     with pytest.raises(AssertionError, match="entry 3 does not follow 1"):
         append(log, 3, [b"c"])
 
 
-def test_long_slices_are_split(env: Environment) -> None:
-    """A run above the limit becomes several records and reads back as one run."""
+def test_a_large_slice_is_stored_in_several_records_and_read_back_as_one(env: Environment) -> None:
     log = RaftLog(env)
     payloads = [bytes([at]) * (STORED_SLICE_BYTES_MAX // 3) for at in range(8)]
     append(log, 1, payloads)
@@ -141,8 +134,8 @@ def test_long_slices_are_split(env: Environment) -> None:
     assert RaftLog(env).last_index() == 8
 
 
-def test_slices_join_neighbours_and_respect_the_byte_limit(env: Environment) -> None:
-    """Runs of one term come as one, cut at the limit, and never as nothing."""
+def test_reads_merge_slices_of_one_term_and_respect_the_byte_limit(env: Environment) -> None:
+    """A read returns at least one entry, even if that exceeds the limit."""
     log = RaftLog(env)
     for index in range(1, 6):
         append(log, index, [b"x" * 10])
@@ -155,8 +148,9 @@ def test_slices_join_neighbours_and_respect_the_byte_limit(env: Environment) -> 
     assert [s.last for s in log.slices(Index(7), Index(7), 1)] == [7]
 
 
-def test_compaction_moves_the_marker_at_once_and_deletes_in_slices(env: Environment) -> None:
-    """After a cut the log starts there; old records go in bounded portions with later writes."""
+def test_compaction_advances_the_first_index_at_once_and_deletes_records_gradually(
+    env: Environment,
+) -> None:
     log = RaftLog(env)
     log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 1001)])
     log.set_snapshot(snapshot(900))
@@ -176,10 +170,10 @@ def test_compaction_moves_the_marker_at_once_and_deletes_in_slices(env: Environm
 
 
 @pytest.mark.uncompiled
-def test_what_was_compacted_is_deleted_without_a_search(
+def test_compacted_records_are_deleted_without_reading_lmdb(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A search would pass over all that was just deleted: each step longer than the last."""
+    """A scan would have to skip all records just deleted, so each step would take longer."""
     env = redo_log_env(tmp_path)
     log = RaftLog(env)
     log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 1001)])
@@ -194,8 +188,7 @@ def test_what_was_compacted_is_deleted_without_a_search(
     env.close()
 
 
-def test_compaction_inside_a_slice_hides_its_head(env: Environment) -> None:
-    """A run that straddles the cut stays as it is; its head cannot be read any more."""
+def test_compaction_inside_a_slice_makes_its_earlier_entries_unreadable(env: Environment) -> None:
     log = RaftLog(env)
     append(log, 1, numbered(1, 100))
     log.set_snapshot(snapshot(50))
@@ -207,8 +200,7 @@ def test_compaction_inside_a_slice_hides_its_head(env: Environment) -> None:
             view.slices(Index(50), Index(60), UNLIMITED)
 
 
-def test_compaction_of_everything_leaves_the_marker(env: Environment) -> None:
-    """An empty log after a cut continues at the marker with its term."""
+def test_a_fully_compacted_log_keeps_its_last_index_and_term(env: Environment) -> None:
     log = RaftLog(env)
     append(log, 1, numbered(1, 5), term=4)
     log.set_snapshot(snapshot(5, term=4))
@@ -220,7 +212,7 @@ def test_compaction_of_everything_leaves_the_marker(env: Environment) -> None:
 
 
 def test_a_compaction_below_the_first_entry_changes_nothing(env: Environment) -> None:
-    """A cut that is already done, or was overtaken by an installation, is void."""
+    """An earlier compaction or a snapshot installation may already have removed those entries."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 100))
     log.set_snapshot(snapshot(50))
@@ -232,7 +224,6 @@ def test_a_compaction_below_the_first_entry_changes_nothing(env: Environment) ->
 
 
 def test_compaction_needs_a_snapshot_that_covers_it(env: Environment) -> None:
-    """Entries that no verified snapshot covers are never cut."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 5))
     log.set_snapshot(snapshot(3))
@@ -241,16 +232,16 @@ def test_compaction_needs_a_snapshot_that_covers_it(env: Environment) -> None:
 
 
 def install(index: int, term: int) -> LogWrite:
-    """Step 2 of an installation."""
+    """The log write that installs a snapshot."""
     meta = snapshot(index, term, MORE_MEMBERS)
     return LogWrite(install=meta, shutdown_marker=CleanShutdownMarker(clean=False, generation=7))
 
 
 @pytest.mark.parametrize(("index", "term"), [(50, 2), (5, 2), (10, 3)])
-def test_install_discards_a_log_that_lacks_the_entry(
+def test_installing_a_snapshot_discards_a_log_that_lacks_its_last_entry(
     env: Environment, index: int, term: int
 ) -> None:
-    """Marker, membership, trust and an empty log become durable together."""
+    """The same commit stores the compaction point, the membership and the shutdown marker."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 10))
     log.write([install(index, term)])
@@ -263,8 +254,8 @@ def test_install_discards_a_log_that_lacks_the_entry(
     assert read_all(RaftLog(env)) == [(index + 1, term, b"next")]
 
 
-def test_install_keeps_a_log_that_holds_the_entry(env: Environment) -> None:
-    """The tail behind the snapshot may have been acknowledged, so it stays."""
+def test_installing_a_snapshot_keeps_a_log_that_contains_its_last_entry(env: Environment) -> None:
+    """The entries after the snapshot may have been acknowledged."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 10))
     log.write([install(5, 1)])
@@ -273,8 +264,9 @@ def test_install_keeps_a_log_that_holds_the_entry(env: Environment) -> None:
         assert view.shutdown_marker.generation == 7
 
 
-def test_bootstrap_is_one_transaction(env: Environment) -> None:
-    """Founding writes cluster id, term and the first membership together."""
+def test_bootstrap_stores_cluster_id_term_and_membership_and_cannot_be_repeated(
+    env: Environment,
+) -> None:
     log = RaftLog(env)
     log.bootstrap(b"cluster", make_slice(1, [MEMBERS.encode()], kind=2), MEMBERS)
     for view in (log, RaftLog(env)):
@@ -285,8 +277,10 @@ def test_bootstrap_is_one_transaction(env: Environment) -> None:
         log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)
 
 
-def test_a_server_that_joined_is_unlisted_until_it_is_settled(env: Environment) -> None:
-    """Being listed is not enough: the leader that listed it may be lost, and the entry with it."""
+def test_a_server_that_joined_is_unlisted_until_its_membership_is_committed(
+    env: Environment,
+) -> None:
+    """An appended membership entry is not enough, because it can be lost with its leader."""
     log = RaftLog(env)
     log.join(b"cluster")
     states = []
@@ -297,8 +291,8 @@ def test_a_server_that_joined_is_unlisted_until_it_is_settled(env: Environment) 
     assert states == [(True, True), (True, True), (False, False), (False, False)]
 
 
-def test_an_initial_member_is_not_unlisted(env: Environment) -> None:
-    """Its own entry lists it."""
+def test_is_unlisted_is_false_after_bootstrap(env: Environment) -> None:
+    """The bootstrap entry already lists the server as a member."""
     log = RaftLog(env)
     log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)
 
@@ -306,8 +300,7 @@ def test_an_initial_member_is_not_unlisted(env: Environment) -> None:
     assert not RaftLog(env).is_unlisted
 
 
-def test_bytes_since_the_snapshot(env: Environment) -> None:
-    """Log bytes grow with writes and count from the newest snapshot on."""
+def test_log_bytes_counts_only_entries_after_the_newest_snapshot(env: Environment) -> None:
     log = RaftLog(env)
     for index in range(1, 101):
         append(log, index, [bytes(10_000)])
@@ -333,8 +326,9 @@ def flip(env: Environment, key: bytes, at: int, table: str = "log") -> None:
 
 
 @pytest.mark.parametrize("at", [0, 5, 12, 16, 30, -1])
-def test_a_flipped_bit_is_found_wherever_it_is(env: Environment, at: int) -> None:
-    """Checksum, term, kind, count and payloads are all covered; the message names the place."""
+def test_a_flipped_bit_in_any_field_raises_corruption_error_naming_the_entry(
+    env: Environment, at: int
+) -> None:
     log = RaftLog(env)
     append(log, 1, numbered(1, 3))
     append(log, 4, numbered(4, 3))
@@ -345,8 +339,8 @@ def test_a_flipped_bit_is_found_wherever_it_is(env: Environment, at: int) -> Non
     assert str(caught.value).startswith(f"{env.name}: table log, entry 4: checksum is ")
 
 
-def test_a_record_under_another_key_is_found(env: Environment) -> None:
-    """The checksum covers the key, so a record that moved is damage."""
+def test_a_record_stored_under_another_key_raises_corruption_error(env: Environment) -> None:
+    """The checksum covers the key."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 3))
     append(log, 4, numbered(4, 3))
@@ -360,8 +354,8 @@ def test_a_record_under_another_key_is_found(env: Environment) -> None:
         log.slices(Index(4), Index(4), UNLIMITED)
 
 
-def test_a_missing_record_is_found(env: Environment) -> None:
-    """A hole in the middle or at the end is damage, never the end of the log."""
+def test_reading_a_missing_record_raises_corruption_error(env: Environment) -> None:
+    """A gap must never be mistaken for the end of the log."""
     log = RaftLog(env)
     for first in (1, 4, 7):
         append(log, first, numbered(first, 3))
@@ -376,16 +370,17 @@ def test_a_missing_record_is_found(env: Environment) -> None:
 
 
 @pytest.mark.parametrize("key", [b"format", b"identity", b"hard_state", b"membership"])
-def test_damaged_meta_stops_the_start(env: Environment, key: bytes) -> None:
-    """A damaged fact beside the entries names its key."""
+def test_opening_with_corrupt_metadata_raises_corruption_error_naming_the_key(
+    env: Environment, key: bytes
+) -> None:
     RaftLog(env).write([LogWrite([], HardState(Term(1)), MEMBERS)])
     flip(env, key, -1, "meta")
     with pytest.raises(CorruptionError, match=f"table meta, {key.decode()}: checksum is"):
         RaftLog(env)
 
 
-def test_a_damaged_last_record_stops_the_start(env: Environment) -> None:
-    """A corrupt record at the end is not taken for the end of the log."""
+def test_opening_with_a_corrupt_last_record_raises_corruption_error(env: Environment) -> None:
+    """The record must not be mistaken for the end of the log."""
     append(RaftLog(env), 1, numbered(1, 3))
     flip(env, key_of(1), -1)
     with pytest.raises(CorruptionError, match="entry 1: checksum is"):
@@ -393,7 +388,6 @@ def test_a_damaged_last_record_stops_the_start(env: Environment) -> None:
 
 
 def test_a_newer_format_is_refused(env: Environment) -> None:
-    """A log of a later version says so instead of being misread."""
     table = env.table("meta")
     with env.write() as txn:
         txn.put(FORMAT.key, FORMAT.encode(2), db=table)
@@ -402,14 +396,13 @@ def test_a_newer_format_is_refused(env: Environment) -> None:
         RaftLog(env)
 
 
-def test_a_foreign_environment_is_refused() -> None:
-    """An LMDB file that is not a log of ours is not used as one."""
+def test_an_environment_that_is_not_a_coord_log_raises_corruption_error() -> None:
     with pytest.raises(CorruptionError, match="table meta, format: missing; not a coord log"):
         RaftLog(MemoryEnvironment())
 
 
-def test_terms_are_found_again_on_opening(env: Environment) -> None:
-    """Term boundaries are found by bisection, whatever the runs look like."""
+def test_the_term_of_every_entry_is_correct_after_reopening(env: Environment) -> None:
+    """Opening finds the term boundaries by bisection, so the test uses slices of varying length."""
     log = RaftLog(env)
     terms = [1] * 7 + [2] + [5] * 40 + [6, 7, 7, 9]
     writes = [LogWrite([make_slice(i, [b""], term)]) for i, term in enumerate(terms, 1)]
@@ -420,7 +413,9 @@ def test_terms_are_found_again_on_opening(env: Environment) -> None:
 
 
 class LogMachine(RuleBasedStateMachine):
-    """A log and a dict go through appends, truncations, cuts, installs and reopenings."""
+    """Compares a log with a dict over appends, truncations, compactions, installs and
+    reopenings.
+    """
 
     factory: Callable[[Path], Environment]
 
@@ -451,7 +446,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(slices=st.lists(st.lists(st.integers(0, 20), min_size=1, max_size=6), max_size=4))
     def append(self, slices: list[list[int]]) -> None:
-        """Several runs, as several writes of one transaction."""
+        """Append several slices, as several writes of one transaction."""
         self.log.write([LogWrite([self._append(self.last + 1, sizes)]) for sizes in slices])
 
     @precondition(lambda self: self.last > self.covered)
@@ -465,7 +460,7 @@ class LogMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.last > self.before[0])
     @rule(data=st.data())
     def compact(self, data: st.DataObject) -> None:
-        """A snapshot is taken and the log cut somewhere behind it."""
+        """Take a snapshot and compact some of the entries that it covers."""
         self.covered = data.draw(st.integers(max(self.covered, self.before[0] + 1), self.last))
         before = data.draw(st.integers(self.before[0] + 1, self.covered + 1))
         term = self.entries[self.covered][0]
@@ -486,7 +481,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule()
     def reopen(self) -> None:
-        """The extent is read from disk again."""
+        """Load the log from storage again."""
         held = self.log.snapshot()
         self.log = RaftLog(self.env)
         self.log.set_snapshot(held)
@@ -522,8 +517,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @invariant()
     def nothing_is_left_behind(self) -> None:
-        """Once all that was cut is deleted, only the record that holds the first entry may begin
-        before it, or the last one of a log that holds nothing."""
+        """After compacted records are deleted, at most one record starts before the first index."""
         while self.log.has_backlog:
             self.log.write([])
         with self.env.read() as txn:
@@ -538,7 +532,7 @@ class LmdbLogMachine(LogMachine):
 
 
 class RedoLogMachine(LogMachine):
-    """As the product keeps it."""
+    """On LMDB with a redo file, as in production."""
 
     factory = staticmethod(redo_log_env)
 
@@ -558,7 +552,6 @@ TestMemoryLogAgainstModel.settings = settings(max_examples=100, stateful_step_co
 
 
 def test_lmdb_log_reopens_from_its_file(tmp_path: Path) -> None:
-    """A closed log is found again in its directory."""
     env = lmdb_log_env(tmp_path / "log", sync=True)
     append(RaftLog(env), 1, numbered(1, 3))
     env.close()

@@ -1,4 +1,4 @@
-"""The redo file: what a crash leaves of it, what damage does to it, and who may fill it."""
+"""The log's redo file: crash recovery, corruption, checkpoints and write errors."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def numbers(env: Environment) -> list[int]:
 
 
 def killed_after(directory: Path, copy: Path, commits: int) -> None:
-    """A process that commits so often and is killed: ``copy`` is what it leaves."""
+    """Make ``commits`` commits, and copy the files to ``copy`` as a kill would leave them."""
     env = opened(directory)
     for number in range(1, commits + 1):
         put(env, number)
@@ -56,8 +56,7 @@ def killed_after(directory: Path, copy: Path, commits: int) -> None:
 
 
 @pytest.mark.parametrize("commits", range(1, 14))
-def test_a_killed_process_leaves_every_commit(tmp_path: Path, commits: int) -> None:
-    """Wherever in the two halves it was killed; with the witness of the newest commit."""
+def test_every_commit_and_the_commit_checksum_survive_a_kill(tmp_path: Path, commits: int) -> None:
     killed_after(tmp_path / "log", tmp_path / "copy", commits)
     reader = open_log_reader(tmp_path / "copy", live=False)
     assert numbers(reader) == list(range(1, commits + 1))
@@ -69,8 +68,8 @@ def test_a_killed_process_leaves_every_commit(tmp_path: Path, commits: int) -> N
         env.close()
 
 
-def test_a_torn_record_is_one_that_was_not_committed(tmp_path: Path) -> None:
-    """After a power loss, of which the floor knows nothing: the newest record alone may be torn."""
+def test_a_torn_newest_record_is_discarded_after_a_power_loss(tmp_path: Path) -> None:
+    """Deleting the commit floor file, which is never synced, simulates the power loss."""
     killed_after(tmp_path / "log", tmp_path / "copy", 3)
     (tmp_path / "copy" / FLOOR_FILE).unlink()
     strike(tmp_path / "copy" / REDO_FILE, 2 * BLOCK)
@@ -83,8 +82,8 @@ def test_a_torn_record_is_one_that_was_not_committed(tmp_path: Path) -> None:
     env.close()
 
 
-def test_a_record_is_never_missing_in_front_of_another(tmp_path: Path) -> None:
-    """That is damage: it was durable before the next was written."""
+def test_an_invalid_record_before_a_valid_one_raises_corruption_error(tmp_path: Path) -> None:
+    """It cannot be a torn write, because it was durable before the next record was written."""
     killed_after(tmp_path / "log", tmp_path / "copy", 7)
     (tmp_path / "copy" / FLOOR_FILE).unlink()
     strike(tmp_path / "copy" / REDO_FILE, HALF + BLOCK)
@@ -92,24 +91,23 @@ def test_a_record_is_never_missing_in_front_of_another(tmp_path: Path) -> None:
         opened(tmp_path / "copy")
 
 
-def test_the_newest_record_is_missed_if_the_process_was_killed(tmp_path: Path) -> None:
-    """No power was lost: the floor says that it was durable."""
+def test_an_invalid_newest_record_raises_corruption_error_after_a_kill(tmp_path: Path) -> None:
+    """Without a power loss, the commit floor file proves that the record was durable."""
     killed_after(tmp_path / "log", tmp_path / "copy", 3)
     strike(tmp_path / "copy" / REDO_FILE, 2 * BLOCK)
     with pytest.raises(CorruptionError, match="its newest commit is 2, but 3 was durable"):
         opened(tmp_path / "copy")
 
 
-def test_a_lost_redo_file_is_damage(tmp_path: Path) -> None:
-    """A log that was in use has one."""
+def test_a_used_log_without_its_redo_file_raises_corruption_error(tmp_path: Path) -> None:
     killed_after(tmp_path / "log", tmp_path / "copy", 2)
     (tmp_path / "copy" / REDO_FILE).unlink()
     with pytest.raises(CorruptionError, match="missing, though the log was in use"):
         opened(tmp_path / "copy")
 
 
-def test_an_older_lmdb_file_is_mended_from_the_redo_file(tmp_path: Path) -> None:
-    """As long as what it lacks has not been overwritten; then it is damage."""
+def test_an_outdated_lmdb_file_is_repaired_from_the_redo_file(tmp_path: Path) -> None:
+    """If the missing commits have already been overwritten, opening raises ``CorruptionError``."""
     log = tmp_path / "log"
     env = opened(log)
     before = (log / DATA_FILE).read_bytes()
@@ -130,8 +128,8 @@ def test_an_older_lmdb_file_is_mended_from_the_redo_file(tmp_path: Path) -> None
         opened(log)
 
 
-def test_a_commit_larger_than_half_of_the_file(tmp_path: Path) -> None:
-    """Goes into LMDB at once, in its turn."""
+def test_commits_larger_than_half_of_the_redo_file_survive_a_kill(tmp_path: Path) -> None:
+    """They are written directly to LMDB, in order with the other commits."""
     env = opened(tmp_path / "log")
     for number, size in enumerate((1, 3 * BLOCK, 1, HALF, 2 * HALF, 1), 1):
         put(env, number, size)
@@ -142,8 +140,10 @@ def test_a_commit_larger_than_half_of_the_file(tmp_path: Path) -> None:
     env.close()
 
 
-def test_a_failed_write_is_the_last_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What the disk holds is unknown: nothing follows."""
+def test_a_failed_sync_fails_its_commit_and_all_later_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After the error, the contents of the disk are unknown."""
     env = opened(tmp_path / "log")
     put(env, 1)
 
@@ -161,10 +161,12 @@ def test_a_failed_write_is_the_last_one(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.uncompiled
-def test_damage_met_on_the_way_into_lmdb_is_called_damage(
+def test_lmdb_corruption_found_during_replay_raises_corruption_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not a disk that failed: the operator is told what heals it, and the next start is wary."""
+    """Unlike a disk error, it gives the operator repair advice and makes the next start verify the
+    log.
+    """
     killed_after(tmp_path / "log", tmp_path / "copy", 2)
 
     def meet_damage(*_: object) -> None:
@@ -175,9 +177,8 @@ def test_damage_met_on_the_way_into_lmdb_is_called_damage(
         opened(tmp_path / "copy")
 
 
-def test_bytes_that_look_like_a_record_are_none() -> None:
-    """Whoever stores a copy of a redo file in the tree does not know the salt; and what lies inside
-    a record is not looked at."""
+def test_records_nested_in_a_value_or_with_the_wrong_salt_are_ignored() -> None:
+    """A client could store a copy of a redo file in a znode, but does not know the current salt."""
     inner = encode(8, 0, SALT, ["t", b"evil", b""])
     outer = encode(7, 0, SALT, ["t", b"k", bytes(BLOCK) + inner])
     moved = outer[: outer.index(inner)]
@@ -195,10 +196,10 @@ def strike(path: Path, at: int) -> None:
         file.write(bytes([byte[0] ^ 1]))
 
 
-def test_a_turn_leaves_the_commit_checksum_of_what_it_holds(
+def test_a_failed_commit_that_switches_halves_keeps_the_previous_commit_checksum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The commit that needs the other half has set its own already, and is lost."""
+    """The switch starts a checkpoint when the failing commit has already set its checksum."""
     env = opened(tmp_path / "log")
     for number in range(1, 5):
         put(env, number)
@@ -213,7 +214,7 @@ def test_a_turn_leaves_the_commit_checksum_of_what_it_holds(
 
 
 def test_large_commits_are_checkpointed_before_their_half_is_full(tmp_path: Path) -> None:
-    """A checkpoint of a whole half delayed the commits that shared the disk with it."""
+    """A checkpoint of a whole half would delay concurrent commits on the same disk."""
     create_environment(tmp_path / "log", map_bytes=MAP_BYTES)
     env = open_log(tmp_path / "log", map_bytes=MAP_BYTES)
     for number in range(1, 21):
@@ -250,7 +251,7 @@ def test_many_medium_commits_are_checkpointed_a_mib_at_a_time(tmp_path: Path) ->
 @pytest.mark.slow
 @pytest.mark.uncompiled
 def test_large_commits_do_not_fill_the_page_cache(tmp_path, monkeypatch) -> None:
-    """Small ones stay there, for followers that have fallen behind."""
+    """Small commits stay cached, for followers that have fallen behind."""
     dropped, drop = [], redo_environment.drop_cache
     monkeypatch.setattr(redo_environment, "drop_cache", lambda it: (drop(it), dropped.append(it)))
     create_environment(tmp_path / "log", map_bytes=MAP_BYTES)
@@ -265,7 +266,7 @@ def test_large_commits_do_not_fill_the_page_cache(tmp_path, monkeypatch) -> None
 
 
 def test_a_failed_directory_sync_is_a_storage_error(tmp_path, monkeypatch):
-    """It escaped as an OSError, which ``coord serve`` does not report as a storage failure."""
+    """``coord serve`` would not report a plain ``OSError`` as a storage failure."""
 
     def fail(_):
         raise OSError(errno.EIO, "Input/output error")
@@ -283,7 +284,9 @@ def test_a_leftover_that_cannot_be_removed_is_a_storage_error(tmp_path):
 
 @pytest.mark.uncompiled
 def test_a_large_commit_does_not_skip_the_commits_of_a_failed_checkpoint(tmp_path, monkeypatch):
-    """It went to LMDB and counted as a checkpoint, so replay left out acknowledged commits."""
+    """A commit written directly to LMDB counts as a checkpoint, so replay would omit the
+    acknowledged commits before it.
+    """
     env = opened(tmp_path / "log")
     put(env, 1)
     write, errors = redo_environment._write, [OSError(errno.EIO, "Input/output error")]

@@ -6,7 +6,7 @@ from coord.store.query.decoded_rows import FREED_AT_ONCE, DecodedRow, forget_row
 
 
 def test_the_cache_is_emptied_in_steps():
-    """Another request may evict a row between two of them."""
+    """Another request may evict a row between two steps."""
     kept = {revision: DecodedRow(iter(())) for revision in range(8)}
     for row in kept.values():
         row.changes += [None] * (FREED_AT_ONCE // 2)

@@ -21,8 +21,7 @@ RECREATED = (Create("/d", b"", OPEN, 0, 0), Delete("/d", -1))
 
 
 @pytest.mark.parametrize("path", ["/d", "/d/1", "/d/300", "/d/599"])
-def test_a_lookup_decodes_one_piece(log, path, monkeypatch):
-    """That also holds for a path that is a prefix of others."""
+def test_a_lookup_decodes_only_one_piece_of_the_journal_row(log, path, monkeypatch):
     delete_all(log)
     pieces = results_of(monkeypatch, history, "unpack_changes")
     changes = results_of(monkeypatch, journal_rows, "unpack_changes")
@@ -32,8 +31,8 @@ def test_a_lookup_decodes_one_piece(log, path, monkeypatch):
     assert (len(pieces), len(changes)) == (1, 2)
 
 
-def test_each_change_is_decoded_once_in_any_order(log, monkeypatch):
-    """A replayed watch asks in the order of creation."""
+def test_each_change_is_decoded_only_once_in_any_order_of_lookups(log, monkeypatch):
+    """A watch that replays history looks paths up in the order of their creation."""
     delete_all(log)
     pieces = results_of(monkeypatch, history, "unpack_changes")
 
@@ -43,8 +42,7 @@ def test_each_change_is_decoded_once_in_any_order(log, monkeypatch):
 
 
 @pytest.mark.parametrize(("more", "acl"), [((), acl_of("/d")), (RECREATED, OPEN)])
-def test_a_caller_that_can_pause_reads_one_record_per_step(log, more, acl, monkeypatch):
-    """The check that follows reads nothing."""
+def test_load_last_acl_reads_one_record_per_step_and_caches_the_result(log, more, acl, monkeypatch):
     delete_all(log, *more)
     records = results_of(monkeypatch, history.JournalReader, "record")
 
@@ -53,8 +51,8 @@ def test_a_caller_that_can_pause_reads_one_record_per_step(log, more, acl, monke
     assert (log.reader.last_acl("/d"), records) == (acl, [])
 
 
-def test_searches_at_the_same_time_find_the_last_of_two_deletes(log):
-    """They share the decoded pieces."""
+def test_concurrent_acl_searches_find_the_later_of_two_deletes_of_a_path(log):
+    """The searches share the decoded pieces of the journal row."""
     again = (RECREATED[0], Create("/d/599", b"", OPEN, 0, 0), Delete("/d/599", -1))
     delete_all(log, *again)
     both = zip_longest(*map(log.reader.find_last_acl, ("/d/599", "/d/5")))
@@ -82,8 +80,8 @@ def test_a_search_ends_when_its_row_is_trimmed_or_its_reader_closed(log, is_clos
 
 
 @pytest.mark.parametrize("ahead", [0, 1])
-def test_the_start_of_a_page_is_searched_one_record_per_step(log, ahead, monkeypatch):
-    """``before`` may or may not be a revision that changed the znode."""
+def test_seeking_to_the_start_of_a_history_page_reads_one_record_per_step(log, ahead, monkeypatch):
+    """The page may or may not start at a revision that changed the znode."""
     log.set("/", b"")
     head = delete_all(log).revision
     records, seen = results_of(monkeypatch, history.JournalReader, "_spilled"), []
@@ -94,8 +92,8 @@ def test_the_start_of_a_page_is_searched_one_record_per_step(log, ahead, monkeyp
     assert seen == ["created"]
 
 
-def test_a_revert_reads_records_as_it_decodes_them(log, monkeypatch):
-    """Each request continues in the tree's latest transaction."""
+def test_a_revert_reads_at_most_one_journal_record_per_request(log, monkeypatch):
+    """A revert spans several requests, and each uses the tree's latest transaction."""
     row, changes = delete_all(log), []
     records = results_of(monkeypatch, history.JournalReader, "record")
 
@@ -110,8 +108,8 @@ def test_a_revert_reads_records_as_it_decodes_them(log, monkeypatch):
     assert [it.path for it in changes] == PATHS[::-1]
 
 
-def test_a_failed_read_does_not_leave_a_truncated_row(log, monkeypatch):
-    """A revert would then restore only some znodes."""
+def test_a_failed_read_does_not_leave_a_truncated_row_in_the_cache(log, monkeypatch):
+    """A revert would otherwise restore only some of the znodes."""
     row = delete_all(log)
     with pytest.raises(BudgetSpentError):
         BudgetedHistory(log.reader, 20).changes(row)

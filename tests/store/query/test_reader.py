@@ -35,8 +35,7 @@ def names(log: Log, path: str, after: str = "", limit: int = 0) -> tuple[list[st
     return found[0], found[2]
 
 
-def test_a_missing_node_is_none(log: Log) -> None:
-    """Every kind of read says so in the same way."""
+def test_reads_of_a_missing_node_return_none_or_an_empty_page(log: Log) -> None:
     reader = log.reader
     assert reader.get("/a") is None
     assert reader.stat("/a") is None
@@ -45,8 +44,7 @@ def test_a_missing_node_is_none(log: Log) -> None:
     assert reader.records("/a", "", 10) == ([], False)
 
 
-def test_data_stat_and_acl(log: Log) -> None:
-    """What was written is read, at the revision of the last batch."""
+def test_reads_return_the_written_data_stat_and_acl(log: Log) -> None:
     (_, stat) = log.create("/a", b"data", acl=READ_ONLY).body
     assert log.reader.revision == 1
     assert log.reader.get("/a") == (b"data", stat)
@@ -60,7 +58,7 @@ def test_data_stat_and_acl(log: Log) -> None:
 
 
 def test_children_are_sorted_and_paged(log: Log) -> None:
-    """By the bytes of their names; a page says whether there are more."""
+    """Names are sorted by their bytes, and each page has a flag for whether more follow."""
     for name in ("b", "a", "é", "a-", "z"):
         log.create(f"/{name}")
         log.create(f"/{name}/below")
@@ -73,8 +71,7 @@ def test_children_are_sorted_and_paged(log: Log) -> None:
     assert names(log, "/a/below") == ([], False)
 
 
-def test_a_listing_does_not_mix_parents(log: Log) -> None:
-    """Names that are prefixes of each other, and the same name at several depths."""
+def test_a_listing_has_only_direct_children_even_if_paths_share_a_prefix(log: Log) -> None:
     for path in ("/a", "/a/a", "/a/a/a", "/aa", "/aa/a"):
         log.create(path)
     assert names(log, "/a") == (["a"], False)
@@ -84,7 +81,6 @@ def test_a_listing_does_not_mix_parents(log: Log) -> None:
 
 
 def test_a_subtree_is_listed_depth_first_and_can_be_resumed_anywhere(log: Log) -> None:
-    """Parents before children, by name; behind any path comes what is listed behind it."""
     paths = ["/t", "/t/a", "/t/a/x", "/t/a/y", "/t/a-", "/t/b", "/t/b/z"]
     for path in paths:
         log.create(path, path.encode())
@@ -102,10 +98,10 @@ def test_a_subtree_is_listed_depth_first_and_can_be_resumed_anywhere(log: Log) -
 
 
 @pytest.mark.parametrize("list_all", [TreeReader.children, subtree])
-def test_a_listing_with_too_few_names_is_damage(
+def test_a_listing_shorter_than_the_child_count_raises_corruption_error(
     log: Log, list_all: Callable[[TreeReader, str], object]
 ) -> None:
-    """A page that is not found takes its nodes along, and no checksum is wrong."""
+    """A lost page removes its znodes without causing a checksum error."""
     for path in ("/a", "/a/b", "/a/c"):
         log.create(path)
     engine = log.env.flushed_engine()
@@ -118,8 +114,7 @@ def test_a_listing_with_too_few_names_is_damage(
     pinned.close()
 
 
-def test_a_pinned_reader_stays_where_it_is_until_refreshed(log: Log) -> None:
-    """Neither a committed batch nor one in the making is seen before."""
+def test_a_pinned_reader_does_not_see_later_writes_until_refreshed(log: Log) -> None:
     log.create("/a", b"1")
     other = log.reader.pin()
     log.set("/a", b"2")
@@ -134,8 +129,7 @@ def test_a_pinned_reader_stays_where_it_is_until_refreshed(log: Log) -> None:
     other.close()
 
 
-def test_a_pinned_reader_pages_over_one_revision(log: Log) -> None:
-    """Pages of a listing show the tree of the first page."""
+def test_a_pinned_reader_lists_children_as_of_its_pinned_revision(log: Log) -> None:
     for name in "abc":
         log.create(f"/{name}")
     pinned = log.reader.pin()
@@ -148,14 +142,12 @@ def test_a_pinned_reader_pages_over_one_revision(log: Log) -> None:
     assert names(log, "/", "a", 2) == (["bb", "c"], True)
 
 
-def test_revision_counts_entries_that_are_no_commands(log: Log) -> None:
-    """The applied index is the revision, whatever the entries were."""
+def test_no_op_entries_advance_the_revision(log: Log) -> None:
     log.skip_to(10)
     assert (log.reader.revision, log.machine.applied_index) == (10, 10)
 
 
-def test_owners_are_those_of_the_session(log: Log) -> None:
-    """Ephemerals of one session, sorted by path."""
+def test_owners_returns_the_sorted_ephemeral_paths_of_a_session(log: Log) -> None:
     first, second = log.open_session(), log.open_session()
     for session, path in ((first, "/b"), (second, "/c"), (first, "/a")):
         log.create(path, mode=CreateMode.EPHEMERAL, session=session)
@@ -164,8 +156,7 @@ def test_owners_are_those_of_the_session(log: Log) -> None:
     assert log.reader.owners(99) == []
 
 
-def test_membership_and_cluster_are_kept(log: Log) -> None:
-    """CONFIG entries hold the packed membership; the cluster's identity is set once."""
+def test_membership_cluster_id_and_history_id_survive_reopening(log: Log) -> None:
     first = Membership((Member(NodeId(1), Incarnation(5)),)).encode()
     second = Membership((Member(NodeId(2), Incarnation(6)),)).encode()
     log.machine.adopt_cluster(b"cluster", 7)
@@ -175,8 +166,7 @@ def test_membership_and_cluster_are_kept(log: Log) -> None:
     assert (log.machine.cluster_id, log.machine.history_id) == (b"cluster", 7)
 
 
-def test_stat_is_the_wire_form(log: Log) -> None:
-    """68 bytes, big-endian, in ZooKeeper's order."""
+def test_stat_is_returned_in_zookeepers_68_byte_wire_format(log: Log) -> None:
     log.create("/a", b"xy")
     raw = log.reader.stat("/a")
     assert raw is not None
@@ -185,8 +175,8 @@ def test_stat_is_the_wire_form(log: Log) -> None:
     assert Stat.unpack(raw).data_length == 2
 
 
-def test_long_parents_are_not_remembered(log: Log) -> None:
-    """Reads of paths that do not exist must not fill the memory; those that do are found."""
+def test_long_parent_paths_are_not_kept_in_the_key_cache(log: Log) -> None:
+    """Reads of paths that do not exist must not be able to exhaust memory."""
     path = ""
     for _ in range(10):
         path += "/" + "p" * 100

@@ -1,4 +1,4 @@
-"""May the tree be opened, may the directory be used: each reason by itself."""
+"""Startup checks: the clean-shutdown marker, the directory lock and the file system type."""
 
 from __future__ import annotations
 
@@ -40,19 +40,20 @@ CLEAN = DIRTY._replace(clean=True)
         (DIRTY._replace(device=0, inode=0), FILE, "boot a", "never completed"),
     ],
 )
-def test_each_reason_to_rebuild(
+def test_why_unsafe_returns_the_reason_to_rebuild_the_tree(
     shutdown_marker: CleanShutdownMarker,
     file: FileIdentity | None,
     boot_id: str,
     reason: str | None,
 ) -> None:
-    """Boot, device and inode each count by themselves; a clean close makes the boot irrelevant."""
+    """Boot id, device and inode are each checked. After a clean close, the boot id is
+    irrelevant.
+    """
     found = why_unsafe(shutdown_marker, file, boot_id)
     assert found is None if reason is None else found is not None and reason in found
 
 
-def test_boot_id_is_read_and_its_absence_is_no_boot(tmp_path: Path) -> None:
-    """The boot id comes without its newline; an unreadable one is the empty string."""
+def test_read_boot_id_strips_the_newline_and_returns_empty_if_unreadable(tmp_path: Path) -> None:
     file = tmp_path / "boot_id"
     assert read_boot_id(file) == ""
     file.write_text("some-id\n")
@@ -72,7 +73,7 @@ sys.stdin.read()
 
 
 def test_the_directory_lock_excludes_other_processes(tmp_path: Path) -> None:
-    """While one process holds the directory another is told who does; a kill frees it."""
+    """The error names the holder's process id, and killing the holder releases the lock."""
     child = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(tmp_path)],
         stdin=subprocess.PIPE,
@@ -93,8 +94,7 @@ def test_the_directory_lock_excludes_other_processes(tmp_path: Path) -> None:
     DirectoryLock(tmp_path).release()
 
 
-def test_the_directory_lock_excludes_the_same_process(tmp_path: Path) -> None:
-    """Two stores of one process on one directory are refused as well, until the first is done."""
+def test_the_directory_lock_cannot_be_acquired_twice_in_one_process(tmp_path: Path) -> None:
     lock = DirectoryLock(tmp_path)
     with pytest.raises(DirectoryInUseError, match=f"in use by process {os.getpid()}"):
         DirectoryLock(tmp_path)
@@ -102,14 +102,15 @@ def test_the_directory_lock_excludes_the_same_process(tmp_path: Path) -> None:
     DirectoryLock(tmp_path).release()
 
 
-def test_a_directory_that_cannot_be_locked_says_why(tmp_path: Path) -> None:
-    """A missing directory is named with the system's reason."""
+def test_locking_a_missing_directory_raises_storage_error_with_the_os_reason(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(StorageError, match="No such file or directory"):
         DirectoryLock(tmp_path / "missing")
 
 
 def test_a_lock_file_that_is_a_symbolic_link_is_refused(tmp_path: Path) -> None:
-    """A command that root ran replaced the contents of the link's target with its process id."""
+    """A command run by root would otherwise overwrite the link's target with its process id."""
     target = tmp_path / "target"
     target.write_text("kept")
     (tmp_path / "lock").symlink_to(target)
@@ -144,8 +145,10 @@ MOUNTS = """\
         ("/over/x", "cifs"),
     ],
 )
-def test_file_system_of_a_path(tmp_path: Path, path: str, kind: str) -> None:
-    """The innermost and newest mount that holds the place decides."""
+def test_the_file_system_of_a_path_is_detected_and_a_remote_one_is_rejected(
+    tmp_path: Path, path: str, kind: str
+) -> None:
+    """The innermost mount that contains the path counts, and of equal ones the newest."""
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)
     assert kind_of(Path(path), mounts) == kind
@@ -165,6 +168,5 @@ def test_remote_kinds() -> None:
     )
 
 
-def test_an_unknown_file_system_passes(tmp_path: Path) -> None:
-    """Where the kernel does not list mounts, nothing is refused."""
+def test_require_local_succeeds_if_the_mount_table_is_missing(tmp_path: Path) -> None:
     require_local(tmp_path, tmp_path / "no such file")

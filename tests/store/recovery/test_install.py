@@ -1,4 +1,4 @@
-"""Receiving and installing a snapshot: resume, refusal, and a crash between any two steps."""
+"""Receiving and installing a snapshot: resumed transfers, rejected files, and crashes."""
 
 from __future__ import annotations
 
@@ -84,7 +84,9 @@ class Leader:
 
 
 def follower(kind: Kind) -> tuple[Machine, MemberStore]:
-    """Has applied 31 entries of term 1, and holds ten more that will have to go."""
+    """A follower that has applied 31 entries of term 1, with ten more that the snapshot
+    replaces.
+    """
     machine = kind.machine()
     store = bootstrapped(machine)
     grow(store, 30)
@@ -120,7 +122,7 @@ def assert_unchanged(store: MemberStore) -> None:
 
 
 def test_install_replaces_log_and_tree(kind: Kind) -> None:
-    """Afterwards the node stands where the snapshot does, and goes on from there."""
+    """The server then accepts new entries and keeps them across a restart."""
     leader, (machine, store) = Leader(kind), follower(kind)
     old, reader = store.machine, store.reader()
     leader.send(store)
@@ -140,8 +142,10 @@ def test_install_replaces_log_and_tree(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_an_installation_ends_the_delay_after_a_failed_snapshot(tmp_path, monkeypatch) -> None:
-    """The delay is a size of the old log, which the new log may take long to reach."""
+def test_an_installation_resets_the_retry_delay_after_a_failed_snapshot(
+    tmp_path, monkeypatch
+) -> None:
+    """The delay is measured as a size of the old log, which the new log may take long to reach."""
     kind = Kind("directory", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
 
@@ -162,8 +166,9 @@ def test_an_installation_ends_the_delay_after_a_failed_snapshot(tmp_path, monkey
     store.close(clean=True)
 
 
-def test_the_old_tree_is_open_until_told_and_gone_afterwards(tmp_path: Path) -> None:
-    """Readers of the old tree work until the node has been told; then its files go."""
+def test_the_old_tree_is_readable_in_the_install_callback_and_deleted_afterwards(
+    tmp_path: Path,
+) -> None:
     kind = Kind("directory", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
     assert isinstance(machine, DirectoryMachine)
@@ -180,11 +185,12 @@ def test_the_old_tree_is_open_until_told_and_gone_afterwards(tmp_path: Path) -> 
     store.close(clean=True)
 
 
-def test_the_loop_does_not_free_large_files(
+def test_deleted_snapshots_and_trees_are_freed_by_a_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A leader that stood still for so long would lose its followers. What is removed has no name
-    any more, and is open until a thread closes it."""
+    """Freeing a large file could block the event loop long enough for a leader to lose its
+    followers. The file is therefore unlinked but stays open until a thread closes it.
+    """
     removals = held_removals(monkeypatch)
     kind = Kind("directory", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
@@ -203,7 +209,7 @@ def test_the_loop_does_not_free_large_files(
 
 
 def held_removals(monkeypatch: pytest.MonkeyPatch) -> list[Thread]:
-    """Threads that would free what was removed, and do not run by themselves."""
+    """Collect the threads that free deleted files, instead of starting them."""
     held: list[Thread] = []
     start = Thread.start
 
@@ -227,7 +233,9 @@ def nameless(directory: Path) -> set[Path]:
 
 
 def test_transfer_resumes_where_it_stopped_across_a_restart(kind: Kind) -> None:
-    """The wanted offset is what has arrived; pieces that do not continue it are ignored."""
+    """The receiver returns the next offset that it needs, and ignores chunks that do not
+    fit there.
+    """
     leader, (machine, store) = Leader(kind), follower(kind)
     assert store.snapshots.receive_chunk(leader.meta, 0, b"") == 0
     assert leader.send(store, until=2 * CHUNK) == 2 * CHUNK
@@ -245,8 +253,8 @@ def test_transfer_resumes_where_it_stopped_across_a_restart(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_a_snapshot_is_received_only_if_there_is_room_for_all_of_it(tmp_path: Path) -> None:
-    """A part of one would take what the log needs. There may be room when it is offered again."""
+def test_a_snapshot_is_received_only_if_there_is_disk_space_for_all_of_it(tmp_path: Path) -> None:
+    """A partial file would use space that the log needs."""
     kind = Kind("simulated", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
     assert isinstance(machine, SimMachine)
@@ -263,7 +271,7 @@ def test_a_snapshot_is_received_only_if_there_is_room_for_all_of_it(tmp_path: Pa
 
 
 def test_another_transfer_replaces_an_unfinished_one(kind: Kind) -> None:
-    """What a deposed leader began to send does not pile up."""
+    """Partial files from deposed leaders must not accumulate."""
     leader, (machine, store) = Leader(kind), follower(kind)
     other = SnapshotMeta(Index(99), Term(1), MEMBERS, bytes(32), 50_000)
     assert store.snapshots.receive_chunk(other, 0, bytes(CHUNK)) == CHUNK
@@ -273,8 +281,8 @@ def test_another_transfer_replaces_an_unfinished_one(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_impossible_metadata_is_refused(kind: Kind) -> None:
-    """A peer's mistake is an error of that transfer only."""
+def test_a_chunk_with_invalid_snapshot_metadata_raises_corruption_error(kind: Kind) -> None:
+    """A peer's mistake must fail only that transfer."""
     machine, store = follower(kind)
     receive = store.snapshots.receive_chunk
     with pytest.raises(CorruptionError, match="invalid metadata"):
@@ -285,7 +293,6 @@ def test_impossible_metadata_is_refused(kind: Kind) -> None:
 
 
 def test_a_damaged_file_is_refused_and_can_be_sent_again(kind: Kind) -> None:
-    """A flipped bit changes nothing here; the file is dropped and the transfer starts over."""
     leader, (machine, store) = Leader(kind), follower(kind)
     good, middle = leader.data, leader.meta.length // 2
     leader.data = good[:middle] + bytes([good[middle] ^ 4]) + good[middle + 1 :]
@@ -302,8 +309,7 @@ def test_a_damaged_file_is_refused_and_can_be_sent_again(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_a_file_that_is_not_the_announced_one_is_refused(kind: Kind) -> None:
-    """Index, term and membership that were promised must be the file's own."""
+def test_a_snapshot_that_does_not_match_its_announced_metadata_is_rejected(kind: Kind) -> None:
     leader, (machine, store) = Leader(kind), follower(kind)
     leader.send(store)
     meta = leader.meta
@@ -316,7 +322,6 @@ def test_a_file_that_is_not_the_announced_one_is_refused(kind: Kind) -> None:
 
 
 def test_a_snapshot_of_another_cluster_is_refused(kind: Kind) -> None:
-    """However sound it is, another cluster's state never replaces ours."""
     leader, (machine, store) = Leader(kind, b"another cluster!"), follower(kind)
     leader.send(store)
     assert isinstance(install(machine, store, leader.meta), ForeignDataError)
@@ -324,8 +329,7 @@ def test_a_snapshot_of_another_cluster_is_refused(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_an_empty_node_joins_by_a_snapshot(kind: Kind) -> None:
-    """A wiped or new node starts from nothing but the cluster's id."""
+def test_an_empty_server_that_has_joined_can_install_a_snapshot(kind: Kind) -> None:
     leader, machine = Leader(kind), kind.machine()
     store = machine.open()
     store.join(CLUSTER)
@@ -339,7 +343,7 @@ def test_an_empty_node_joins_by_a_snapshot(kind: Kind) -> None:
 
 
 class ManualWorker:
-    """Runs jobs when the test says so."""
+    """A worker whose jobs the test runs explicitly."""
 
     def __init__(self) -> None:
         self.jobs: list[Callable[[], None]] = []
@@ -349,12 +353,12 @@ class ManualWorker:
         self.jobs.append(lambda: deliver(outcome_of(job), on_done))
 
     def wait(self, timeout_s: float) -> bool:
-        """Whether nothing waits."""
+        """Whether no job is queued."""
         return not self.jobs
 
 
 def test_install_waits_for_a_snapshot_that_is_being_taken(kind: Kind) -> None:
-    """The tree that is being copied is not replaced under the copy."""
+    """The tree must not be replaced while it is being copied."""
     leader, (machine, store) = Leader(kind), follower(kind)
     worker = ManualWorker()
     store.snapshots.attach(worker, StepWriter(store.log, machine.loop))
@@ -373,9 +377,10 @@ def test_install_waits_for_a_snapshot_that_is_being_taken(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_what_was_removed_before_it_was_installed_is_sent_again(kind: Kind) -> None:
-    """The installation waited, for a stalled disk say, while this node was offered another
-    snapshot and took one of its own."""
+def test_a_received_snapshot_deleted_before_its_installation_can_be_sent_again(kind: Kind) -> None:
+    """This happens if the installation is delayed, for example by a stalled disk, while the server
+    is offered another snapshot and takes a local one.
+    """
     leader, (machine, store) = Leader(kind), follower(kind)
     leader.send(store)
     store.snapshots.receive_chunk(SnapshotMeta(Index(999), Term(1), MEMBERS, bytes(32), 10), 0, b"")
@@ -403,9 +408,10 @@ def steps_of_an_installation(kind: Kind, leader: Leader) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True], ids=["kill", "power"])
-def test_a_crash_between_any_two_steps_is_survived(kind: Kind, power: bool) -> None:
-    """Whatever step the crash follows, the node starts either as it was or with the snapshot
-    installed, never in between; what was not installed is installed at the next attempt."""
+def test_a_crash_during_installation_leaves_either_the_old_or_the_new_state(
+    kind: Kind, power: bool
+) -> None:
+    """From the old state, the next attempt installs the snapshot."""
     leader = Leader(kind)
     steps = steps_of_an_installation(kind, leader)
     assert steps >= 5
@@ -436,7 +442,9 @@ def test_a_crash_between_any_two_steps_is_survived(kind: Kind, power: bool) -> N
 
 
 def test_after_the_log_was_replaced_a_failure_is_fatal(kind: Kind) -> None:
-    """Once step 2 is durable there is no way back, so the error is not one of the file."""
+    """The old state cannot be restored, so the error must not be a ``CorruptionError``, which only
+    rejects the file.
+    """
     leader, (machine, store) = Leader(kind), follower(kind)
     leader.send(store)
     reported: list[BaseException | None] = []
@@ -455,7 +463,9 @@ def test_after_the_log_was_replaced_a_failure_is_fatal(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize("good_writes", [0, 1])
-def test_a_damaged_log_is_not_taken_for_a_damaged_snapshot(kind, good_writes, monkeypatch):
+def test_log_corruption_during_installation_is_reported_as_storage_error(
+    kind, good_writes, monkeypatch
+):
     """A CorruptionError would make the server ask for the snapshot again instead of stopping."""
     leader, (machine, store) = Leader(kind), follower(kind)
     leader.send(store)
@@ -476,8 +486,8 @@ def test_a_damaged_log_is_not_taken_for_a_damaged_snapshot(kind, good_writes, mo
     machine.kill(store)
 
 
-def test_the_marker_comes_with_the_generation(kind: Kind) -> None:
-    """Step 2 is one transaction: no crash can leave a new log beside an old trusted tree."""
+def test_the_log_and_the_tree_generation_change_in_one_transaction(kind: Kind) -> None:
+    """Otherwise a crash could leave the new log with a shutdown marker that names the old tree."""
     leader, (machine, store) = Leader(kind), follower(kind)
     leader.send(store)
     store.snapshots.install(leader.meta, lambda _: None)
@@ -491,7 +501,7 @@ def test_the_marker_comes_with_the_generation(kind: Kind) -> None:
 
 @pytest.mark.uncompiled
 def test_the_sessions_of_a_snapshot_are_loaded_by_the_worker(tmp_path, monkeypatch):
-    """With many ephemeral znodes, that would block the event loop for seconds."""
+    """With many ephemeral znodes, loading them would block the event loop for seconds."""
     kind = Kind("directory", tmp_path)
     leader, (machine, store) = Leader(kind), follower(kind)
     leader.send(store)

@@ -118,7 +118,7 @@ def test_a_snapshot_with_damaged_metadata_stays_until_a_repair(server):
     server.start()
 
 
-def test_a_snapshot_from_before_the_log_does_not_count(server):
+def test_a_new_snapshot_is_taken_if_the_remaining_one_does_not_reach_the_log(server):
     grow(server.store, 3)
     newer = take(server.machine, server.store)
     server.store.log.write([LogWrite(compact_before=newer.index + 1)])
@@ -127,7 +127,7 @@ def test_a_snapshot_from_before_the_log_does_not_count(server):
     assert server.survives_power_loss()
 
 
-def test_a_failed_lookup_does_not_count_as_a_removal(server):
+def test_a_transient_io_error_on_a_snapshot_file_does_not_trigger_a_new_snapshot(server):
     with failing_once(server.file) as raised:
         assert server.run(3) == []
     assert raised
@@ -145,7 +145,9 @@ def test_an_unreadable_snapshot_stays_in_use_until_it_is_replaced(server, monkey
 
 
 @pytest.mark.parametrize("disk", ["failing", "full"])
-def test_attempts_on_a_bad_disk_slow_down_and_delete_nothing(server, monkeypatch, disk):
+def test_snapshot_attempts_on_a_failing_or_full_disk_back_off_and_delete_nothing(
+    server, monkeypatch, disk
+):
     server.store.close(clean=True)
     space = {"free": 1 << 40}
     server.machine.free_bytes = lambda: space["free"]
@@ -172,14 +174,14 @@ def test_attempts_on_a_bad_disk_slow_down_and_delete_nothing(server, monkeypatch
     assert server.survives_power_loss()
 
 
-def test_a_damaged_snapshot_makes_room_if_it_is_not_the_last(server):
+def test_make_room_deletes_a_damaged_snapshot_if_another_one_exists(server):
     grow(server.store, 3)
     server.report_damage(take(server.machine, server.store))
     assert server.store.snapshots.make_room()
     assert server.files() == [server.file]
 
 
-def test_the_older_snapshot_does_not_make_room_if_the_newer_was_removed(server):
+def test_make_room_keeps_the_older_snapshot_if_the_newer_file_is_missing(server):
     grow(server.store, 3)
     take(server.machine, server.store)
     server.files()[-1].unlink()
@@ -205,7 +207,9 @@ def test_a_failure_after_the_rename_leaves_exactly_one_snapshot(server, writes):
 
 
 @pytest.mark.parametrize("good_reads", [0, 1], ids=["check", "copy"])
-def test_a_wrong_read_during_a_rebuild_fails_only_that_start(server, monkeypatch, good_reads):
+def test_a_transient_corrupt_read_during_a_rebuild_fails_only_that_start(
+    server, monkeypatch, good_reads
+):
     before, real, reads = state_of(server.store), os.pread, []
 
     def read(fd, size, offset):
@@ -234,7 +238,9 @@ def test_a_snapshot_that_fails_during_a_rebuild_is_replaced(server):
 
 @pytest.mark.parametrize("has_older", [True, False])
 def test_a_rebuild_skips_a_snapshot_with_a_bad_sector(server, monkeypatch, has_older):
-    """Every start failed, although the older snapshot and the log held all the data."""
+    """Otherwise every start would fail, even if the older snapshot and the log hold all
+    the data.
+    """
     grow(server.store, 3)
     newer = take(server.machine, server.store)
     if not has_older:
@@ -261,14 +267,14 @@ def test_a_rebuild_skips_a_snapshot_with_a_bad_sector(server, monkeypatch, has_o
     assert state_of(server.store) == before
 
 
-def test_short_reads_do_no_harm(server, monkeypatch):
+def test_a_rebuild_succeeds_despite_short_reads(server, monkeypatch):
     real = os.pread
     monkeypatch.setattr(os, "pread", lambda fd, size, at: real(fd, (size + 1) // 2, at))
     assert server.survives_power_loss()
 
 
-def test_a_rebuild_without_a_snapshot_leaves_the_tree_usable(server):
-    """The reason for the rebuild can pass, as when the boot id could not be read."""
+def test_a_rebuild_that_fails_for_lack_of_a_snapshot_leaves_the_tree_usable(server):
+    """The reason for the rebuild can be temporary, such as an unreadable boot id."""
     server.machine.kill(server.store)
     server.file.unlink()
     server.machine.boot += 1
@@ -291,7 +297,7 @@ def test_a_file_that_cannot_be_opened_stops_the_start_with_the_cause(server, nam
     assert server.store.machine.applied_index == server.meta.index
 
 
-def test_a_lack_of_descriptors_is_not_damage(server, monkeypatch):
+def test_running_out_of_file_descriptors_is_not_reported_as_corruption(server, monkeypatch):
     def refuse(*_arguments, **_options):
         raise lmdb.Error("Too many open files")
 
@@ -310,6 +316,6 @@ def test_damage_that_a_second_check_does_not_find_is_ignored(tmp_path, monkeypat
     assert (tmp_path / "python.ran").exists()
 
 
-def test_a_failed_lookup_ends_an_examination_with_the_cause(tmp_path):
+def test_examine_raises_storage_error_with_the_cause_of_an_io_error(tmp_path):
     with failing_once(tmp_path / "unfinished"), pytest.raises(StorageError, match="Input/output"):
         DirectoryDoctor(tmp_path, lambda _path: None).examine()

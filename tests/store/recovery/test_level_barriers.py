@@ -1,4 +1,7 @@
-"""The files of a server keep out the releases that do not know its feature level."""
+"""A server's files cannot be used by releases that do not support its feature level.
+
+A barrier is a log entry, written before the level is raised, at which older releases stop.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,10 @@ def _apply(store, *entries):
     catch_up(store)
 
 
-def test_the_barrier_changes_only_the_format_and_is_flushed(level):
-    """The tree could be stored between the barrier and the raise, or a minute after them."""
+def test_a_barrier_changes_only_the_trees_format_and_is_flushed_promptly(level):
+    """Otherwise a tree flushed between the barrier and the raise would have the old format, and the
+    new format could stay unflushed for a minute.
+    """
     store = bootstrapped(SimMachine())
     grow(store, 200)
     before = store.machine.digest, store.machine.history_floor
@@ -40,8 +45,10 @@ def test_the_barrier_changes_only_the_format_and_is_flushed(level):
 
 @pytest.mark.parametrize("restart", [None, SimMachine.kill, SimMachine.lose_power])
 @pytest.mark.parametrize("has_barrier", [False, True])
-def test_a_raise_without_a_barrier_is_followed_by_one_snapshot(level, has_barrier, restart):
-    """Released leaders write none, so an older release could rebuild the tree from their log."""
+def test_raising_the_level_without_a_barrier_triggers_one_snapshot(level, has_barrier, restart):
+    """Leaders of older releases write no barrier, so an older release could rebuild the tree from
+    their log.
+    """
     machine = SimMachine()
     store = bootstrapped(machine)
     if has_barrier:
@@ -66,8 +73,10 @@ def test_a_raise_without_a_barrier_is_followed_by_one_snapshot(level, has_barrie
 
 @pytest.mark.parametrize("split", [1, 2, 3])
 @pytest.mark.parametrize("order", [1, -1])
-def test_a_barrier_must_directly_precede_the_raise_in_any_batches(level, order, split):
-    """The search skips most batches of long entries."""
+def test_a_barrier_counts_only_directly_before_the_raise_regardless_of_batching(
+    level, order, split
+):
+    """The search for the barrier skips most batches of long entries."""
     store = bootstrapped(SimMachine())
     other = commands.count_subtree("/zookeeper/quota/a/zookeeper_stats")
     before = [other, commands.level_barrier(level)][::order]

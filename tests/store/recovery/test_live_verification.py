@@ -30,7 +30,7 @@ def environment(request, tmp_path):
 
 
 def commit_during_passes(monkeypatch, directory, count):
-    """Commit after the verifier has taken the file's size. Returns the commits still to be made."""
+    """Commit after the verifier has read the file's size. Returns the commits still to be made."""
     left, verify = list(range(count)), lmdb.verify._Verifier.verify
 
     def after_a_commit(verifier):
@@ -45,14 +45,18 @@ def commit_during_passes(monkeypatch, directory, count):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commits", [1, 2])
-def test_a_commit_that_grows_the_file_is_not_damage(environment, monkeypatch, commits):
-    """Its meta page names pages beyond the size that the verifier has taken."""
+def test_a_concurrent_commit_that_grows_the_file_is_not_reported_as_corruption(
+    environment, monkeypatch, commits
+):
+    """Its meta page refers to pages beyond the file size that the verifier has read."""
     left = commit_during_passes(monkeypatch, environment[1], commits)
     verify_environment(*environment, live=True)
     assert not left
 
 
-def test_a_commit_in_every_pass_is_inconclusive(environment, monkeypatch):
+def test_growth_during_every_pass_raises_storage_error_and_is_not_corruption(
+    environment, monkeypatch
+):
     """The server logs a warning and keeps running."""
     commit_during_passes(monkeypatch, environment[1], 100)
     with pytest.raises(StorageError, match="grew") as raised:
@@ -61,7 +65,9 @@ def test_a_commit_in_every_pass_is_inconclusive(environment, monkeypatch):
 
 
 @pytest.mark.parametrize("number", [errno.ENFILE, errno.ENOMEM, errno.EIO, errno.EACCES])
-def test_an_error_of_the_operating_system_is_not_damage(environment, monkeypatch, number):
+def test_an_os_error_during_verification_is_not_reported_as_corruption(
+    environment, monkeypatch, number
+):
     def fail(_verifier):
         raise OSError(number, "failed")
 
@@ -71,8 +77,8 @@ def test_an_error_of_the_operating_system_is_not_damage(environment, monkeypatch
     assert not isinstance(raised.value, CorruptionError)
 
 
-def test_a_truncated_file_is_damage(environment):
-    """The same finding counts if the file has not grown."""
+def test_a_truncated_file_raises_corruption_error(environment):
+    """Pages beyond the end of the file are tolerated only if the file grew during the check."""
     subprocess.run([sys.executable, "-c", GROW, environment[1]], check=True)
     with (environment[1] / "data.mdb").open("r+b") as file:
         file.truncate(file.seek(0, 2) - 204_800)

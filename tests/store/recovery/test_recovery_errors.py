@@ -76,8 +76,9 @@ def test_a_tree_with_a_damaged_record_is_rebuilt_at_startup():
 
 @pytest.mark.uncompiled
 def test_a_failed_switch_to_an_installed_tree_is_fatal_and_a_restart_completes_it(monkeypatch):
-    """The log has been replaced by then. A CorruptionError would tell the server that the snapshot
-    was rejected, and that it may continue with its old log."""
+    """The log has been replaced by then. A CorruptionError would mean that the snapshot was
+    rejected, and that the server may continue with its old log.
+    """
     sender, receiver = SimMachine(), SimMachine()
     leader, follower = bootstrapped(sender), bootstrapped(receiver)
     grow(leader, 20)

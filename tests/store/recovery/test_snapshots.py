@@ -1,4 +1,4 @@
-"""Snapshots: taking, verifying, keeping, sending, cutting the log behind them."""
+"""Snapshots: taking, verifying, retaining and sending them, and compacting the log."""
 
 from __future__ import annotations
 
@@ -51,8 +51,9 @@ def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Machine:
     return DirectoryMachine(tmp_path / "data") if request.param == "directory" else SimMachine()
 
 
-def test_a_snapshot_says_what_it_is(machine: Machine) -> None:
-    """Index, term, membership, length and checksum describe the state and the file."""
+def test_snapshot_metadata_has_the_index_term_membership_length_and_checksum(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     meta = take(machine, store)
@@ -65,8 +66,7 @@ def test_a_snapshot_says_what_it_is(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_a_snapshot_holds_the_state_it_was_begun_with(machine: Machine) -> None:
-    """What is applied while the copy runs is not in it."""
+def test_a_snapshot_excludes_entries_applied_while_it_is_being_taken(machine: Machine) -> None:
     store = bootstrapped(machine)
     grow(store, 20)
     taken: list[SnapshotMeta | BaseException] = []
@@ -79,8 +79,7 @@ def test_a_snapshot_holds_the_state_it_was_begun_with(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_the_older_snapshot_makes_room_for_a_new_one() -> None:
-    """Only if that is enough. Otherwise both stay."""
+def test_the_older_snapshot_is_deleted_only_if_that_frees_enough_space_for_a_new_one() -> None:
     machine = SimMachine()
     store = bootstrapped(machine)
     metas = []
@@ -96,8 +95,7 @@ def test_the_older_snapshot_makes_room_for_a_new_one() -> None:
     store.close(clean=True)
 
 
-def test_nothing_new_is_no_new_snapshot(machine: Machine) -> None:
-    """Asked again without a change, the answer is the snapshot there is."""
+def test_taking_a_snapshot_of_an_unchanged_tree_returns_the_existing_one(machine: Machine) -> None:
     store = bootstrapped(machine)
     grow(store, 20)
     first = take(machine, store)
@@ -106,7 +104,6 @@ def test_nothing_new_is_no_new_snapshot(machine: Machine) -> None:
 
 
 def test_snapshots_survive_reopening_and_the_last_two_are_kept(machine: Machine) -> None:
-    """Older ones go when a newer one is verified."""
     store = bootstrapped(machine)
     metas = []
     for _ in range(4):
@@ -120,8 +117,7 @@ def test_snapshots_survive_reopening_and_the_last_two_are_kept(machine: Machine)
     store.close(clean=True)
 
 
-def test_a_snapshot_being_sent_is_kept_with_the_log_behind_it(machine: Machine) -> None:
-    """A transfer in progress outlives newer snapshots, and so does the log that follows it."""
+def test_a_snapshot_and_the_log_after_it_are_kept_while_it_is_being_sent(machine: Machine) -> None:
     store = bootstrapped(machine)
     grow(store, 50)
     sent = take(machine, store)
@@ -137,8 +133,9 @@ def test_a_snapshot_being_sent_is_kept_with_the_log_behind_it(machine: Machine) 
     store.close(clean=True)
 
 
-def test_a_transfer_with_too_much_log_behind_it_is_not_waited_for(machine: Machine) -> None:
-    """Beyond the bound the log is cut although a transfer goes on."""
+def test_a_transfer_stops_delaying_compaction_once_the_log_exceeds_a_size_limit(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     store.snapshots._policy = replace(POLICY, log_behind_transfer_bytes_max=1_000)
     grow(store, 50)
@@ -152,8 +149,7 @@ def test_a_transfer_with_too_much_log_behind_it_is_not_waited_for(machine: Machi
     store.close(clean=True)
 
 
-def test_the_log_is_compacted_only_behind_a_verified_snapshot(machine: Machine) -> None:
-    """Without a snapshot nothing is cut; a copy that is not verified yet does not count."""
+def test_the_log_can_be_compacted_only_after_a_snapshot_is_verified(machine: Machine) -> None:
     store = bootstrapped(machine)
     grow(store, 100)
     assert store.compaction_limit() == 1
@@ -164,8 +160,8 @@ def test_the_log_is_compacted_only_behind_a_verified_snapshot(machine: Machine) 
     store.close(clean=True)
 
 
-def test_the_last_entries_always_stay(machine: Machine) -> None:
-    """A follower that is a little behind still finds its entries in the log."""
+def test_compaction_keeps_the_configured_number_of_recent_entries(machine: Machine) -> None:
+    """A follower that lags slightly can then catch up from the log."""
     store = bootstrapped(machine)
     store.snapshots._policy = replace(POLICY, log_entries_kept=70)
     grow(store, 50)
@@ -179,8 +175,10 @@ def test_the_last_entries_always_stay(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_the_last_entries_go_if_they_are_large(machine: Machine) -> None:
-    """Ten thousand values of a megabyte would fill a disk: a snapshot is shorter."""
+def test_compaction_keeps_fewer_recent_entries_if_they_exceed_the_byte_limit(
+    machine: Machine,
+) -> None:
+    """Ten thousand entries of a megabyte could fill the disk."""
     store = bootstrapped(machine)
     grow(store, 50)
     take(machine, store)
@@ -195,15 +193,16 @@ def test_the_last_entries_go_if_they_are_large(machine: Machine) -> None:
 
 
 def pretend_tree_of(store: MemberStore, size: int) -> list[int]:
-    """Let the tree say it has this size; returns where to change it."""
+    """Make the tree report this size. Returns a one-element list for changing the size."""
     sizes = [size]
     store.tree.used_bytes = lambda: sizes[0]  # type: ignore[method-assign]
     return sizes
 
 
 @pytest.mark.uncompiled
-def test_a_snapshot_is_due_when_the_log_has_outgrown_it(machine: Machine) -> None:
-    """Log bytes since the last one must exceed both the minimum and the size of the tree."""
+def test_a_snapshot_is_due_when_log_growth_exceeds_the_minimum_and_the_tree_size(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     tree_bytes = pretend_tree_of(store, 1)
     assert not store.snapshots.should_take()
@@ -221,8 +220,8 @@ def test_a_snapshot_is_due_when_the_log_has_outgrown_it(machine: Machine) -> Non
 
 
 @pytest.mark.uncompiled
-def test_members_wait_for_each_other(tmp_path: Path) -> None:
-    """Each lets the log grow for longer than the one before: they do not all copy at once."""
+def test_delay_eighths_raises_the_snapshot_threshold(tmp_path: Path) -> None:
+    """Servers use different delays, so that they do not all take a snapshot at once."""
     due_at = []
     for eighths in (0, 4):
         options = replace(OPTIONS, snapshots=replace(POLICY, delay_eighths=eighths))
@@ -239,7 +238,9 @@ def test_members_wait_for_each_other(tmp_path: Path) -> None:
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("is_disk_small", [False, True])
 def test_entries_make_a_snapshot_due_only_once_applied(machine: Machine, is_disk_small) -> None:
-    """A server that replayed its log took one snapshot after another of its half-built tree."""
+    """Otherwise a server that replays its log would take repeated snapshots of its
+    half-built tree.
+    """
     store = bootstrapped(machine)
     write(store, 500)
     machine.lose_power(store)
@@ -254,8 +255,12 @@ def test_entries_make_a_snapshot_due_only_once_applied(machine: Machine, is_disk
 
 
 @pytest.mark.uncompiled
-def test_quiet_members_take_an_early_snapshot_in_turns(tmp_path: Path, monkeypatch) -> None:
-    """A growing tree stays ahead of its log, so a power loss used to replay every create."""
+def test_servers_with_few_writes_take_an_early_snapshot_at_staggered_times(
+    tmp_path: Path, monkeypatch
+) -> None:
+    """A growing tree stays larger than its log, so a power loss would otherwise replay every
+    create.
+    """
     monkeypatch.setattr("coord.store.recovery.snapshot_store._QUIET_BYTES_PER_CHECK", 1_000)
     waits = []
     for eighths in (0, 1):
@@ -275,8 +280,9 @@ def test_quiet_members_take_an_early_snapshot_in_turns(tmp_path: Path, monkeypat
     assert 0 < waits[0] < waits[1]
 
 
-def test_a_copy_that_cannot_be_written_ends(tmp_path: Path) -> None:
-    """Whoever reads it fails with its own error, and the thread that copies is gone."""
+def test_an_error_while_consuming_a_tree_copy_propagates_and_stops_the_copy_thread(
+    tmp_path: Path,
+) -> None:
     store = bootstrapped(DirectoryMachine(tmp_path / "data"))
     grow(store, 2_000)
     env = store.tree.flushed_engine()
@@ -294,8 +300,9 @@ def test_a_copy_that_cannot_be_written_ends(tmp_path: Path) -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
-    """It is dropped, the reason is reported, and the next try waits for more log."""
+def test_a_snapshot_that_fails_verification_is_deleted_and_retried_after_more_writes(
+    tmp_path: Path,
+) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     pretend_tree_of(store, 1)
@@ -323,7 +330,7 @@ def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
 
 @pytest.mark.uncompiled
 def test_a_failed_snapshot_is_retried_while_writes_are_refused(tmp_path: Path) -> None:
-    """The log cannot grow then, so waiting for more of it would keep writes refused for ever."""
+    """The log cannot grow then, so waiting for it to grow would block writes for ever."""
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     pretend_tree_of(store, 1)
@@ -342,10 +349,9 @@ def test_a_failed_snapshot_is_retried_while_writes_are_refused(tmp_path: Path) -
     store.close(clean=True)
 
 
-def test_a_snapshot_that_cannot_be_checked_is_not_left_behind(
+def test_a_snapshot_is_deleted_if_its_verification_process_is_killed(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its child was killed, say. Nothing is known about it, and the next one is written anew."""
     store = bootstrapped(machine)
     grow(store, 20)
 
@@ -364,7 +370,7 @@ def test_a_snapshot_that_cannot_be_checked_is_not_left_behind(
 
 
 def unverified(machine: Machine) -> list[object]:
-    """Snapshots on the disk that do not count."""
+    """The draft and partial snapshots on the disk."""
     if isinstance(machine, SimMachine):
         return list(machine.disk.parts)
     assert isinstance(machine, DirectoryMachine)
@@ -372,8 +378,9 @@ def unverified(machine: Machine) -> list[object]:
     return [path for path in files if path.suffix != ".snapshot"]
 
 
-def test_a_stop_during_the_check_leaves_nothing_for_good(tmp_path: Path) -> None:
-    """The next start removes what was written and not verified; what was arriving it keeps."""
+def test_startup_deletes_an_unverified_snapshot_but_keeps_a_partly_received_one(
+    tmp_path: Path,
+) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 20)
@@ -387,9 +394,9 @@ def test_a_stop_during_the_check_leaves_nothing_for_good(tmp_path: Path) -> None
     assert unverified(machine) == [arriving]
 
 
-def test_a_transfer_that_was_given_up_leaves_nothing_for_good(machine: Machine) -> None:
-    """It survives this node's own snapshots, however slowly it grows, until the tree has caught up
-    by other means."""
+def test_an_abandoned_transfer_is_deleted_once_a_local_snapshot_passes_its_index(
+    machine: Machine,
+) -> None:
     store = bootstrapped(machine)
     grow(store, 20)
     own = take(machine, store)
@@ -407,7 +414,7 @@ def test_a_transfer_that_was_given_up_leaves_nothing_for_good(machine: Machine) 
 
 
 def test_a_tree_that_differs_from_its_digest_is_not_snapshotted(machine: Machine) -> None:
-    """A record that apply did not write is found, although its own checksum is right."""
+    """The digest reveals a stray record, even though the record's checksum is valid."""
     store = bootstrapped(machine)
     grow(store, 30)
     engine = store.tree.flushed_engine()
@@ -423,8 +430,7 @@ def test_a_tree_that_differs_from_its_digest_is_not_snapshotted(machine: Machine
     machine.kill(store)
 
 
-def test_an_unreadable_kept_snapshot_does_not_stop_the_start(tmp_path: Path) -> None:
-    """A file cut short is left lying and not used."""
+def test_a_truncated_snapshot_is_ignored_at_startup_and_left_on_disk(tmp_path: Path) -> None:
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 20)
@@ -451,8 +457,7 @@ def snapshot_of(tmp_path: Path, entries: int = 60) -> tuple[Path, SnapshotMeta]:
     return tmp_path / "data" / "snapshots" / f"{meta.index:016d}-1.snapshot", meta
 
 
-def test_the_file_describes_itself(tmp_path: Path) -> None:
-    """Everything needed to use the file is in the file."""
+def test_a_snapshot_file_contains_its_metadata(tmp_path: Path) -> None:
     path, meta = snapshot_of(tmp_path)
     file = SnapshotFile(path)
     assert file.meta == meta
@@ -464,8 +469,9 @@ def test_the_file_describes_itself(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_child_accepts_a_good_file_and_reports_it(tmp_path: Path) -> None:
-    """The check runs as a program of its own and prints what it found as JSON."""
+def test_the_verifier_process_accepts_a_valid_file_and_prints_its_metadata_as_json(
+    tmp_path: Path,
+) -> None:
     path, meta = snapshot_of(tmp_path)
     verify_in_child(path)
     done = subprocess.run(
@@ -481,8 +487,9 @@ def test_the_child_accepts_a_good_file_and_reports_it(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6, 0.9, 0.99])
-def test_the_child_refuses_a_flipped_bit_anywhere(tmp_path: Path, share: float) -> None:
-    """One wrong bit in the image, the description or the checksum is found and reported."""
+def test_the_verifier_process_rejects_a_flipped_bit_anywhere_in_the_file(
+    tmp_path: Path, share: float
+) -> None:
     path, _ = snapshot_of(tmp_path)
     data = bytearray(path.read_bytes())
     data[int(len(data) * share)] ^= 1
@@ -497,8 +504,8 @@ def reseal(path: Path, data: bytes) -> None:
     path.write_bytes(body + hashlib.sha256(body).digest())
 
 
-def test_the_structure_is_checked_before_lmdb_sees_the_file(tmp_path: Path) -> None:
-    """A page that is not what the tree of pages says is found without opening the file."""
+def test_verification_detects_a_corrupt_page_header_despite_a_valid_sha256(tmp_path: Path) -> None:
+    """The page structure is checked before LMDB opens the file."""
     path, _ = snapshot_of(tmp_path, 600)
     data = bytearray(path.read_bytes())
     data[3 * 4096 : 3 * 4096 + 16] = bytes(16)
@@ -507,8 +514,7 @@ def test_the_structure_is_checked_before_lmdb_sees_the_file(tmp_path: Path) -> N
         verify_in_child(path)
 
 
-def test_a_record_that_differs_from_its_checksum_is_found(tmp_path: Path) -> None:
-    """The digest is recomputed from every record, each checked on the way."""
+def test_verification_detects_a_corrupt_record_despite_a_valid_sha256(tmp_path: Path) -> None:
     path, _ = snapshot_of(tmp_path)
     data = path.read_bytes()
     at = data.index(b"value 5")
@@ -517,8 +523,7 @@ def test_a_record_that_differs_from_its_checksum_is_found(tmp_path: Path) -> Non
         verify_in_child(path)
 
 
-def test_a_description_of_another_state_is_found(tmp_path: Path) -> None:
-    """A sound image under a wrong description does not pass."""
+def test_verification_rejects_metadata_that_does_not_match_the_image(tmp_path: Path) -> None:
     path, _ = snapshot_of(tmp_path)
     file = SnapshotFile(path)
     image = file.read(0, file.image_bytes)
@@ -535,8 +540,10 @@ def test_a_description_of_another_state_is_found(tmp_path: Path) -> None:
     file.close()
 
 
-def test_a_child_that_dies_is_a_refusal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where LMDB aborts the process, it is the child that dies."""
+def test_a_verifier_that_aborts_means_corruption_and_a_killed_one_a_storage_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """LMDB can abort on a corrupt file, which is why verification runs in a child process."""
     script = tmp_path / "python"
     script.write_text("#!/bin/sh\nkill -ABRT $$\n")
     script.chmod(0o755)
@@ -552,10 +559,12 @@ def test_a_child_that_dies_is_a_refusal(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow
-def test_only_time_spent_computing_counts_as_caught_in_damage(
+def test_the_time_limit_of_a_check_counts_only_cpu_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that stood still while a check was made knows no less about the file."""
+    """An endless loop indicates corruption, but a server that was paused during a check
+    does not.
+    """
     (tmp_path / "circling.py").write_text(
         "from coord.store.datadir.check_process import run_as_check\n"
         "def circle(_):\n    while True:\n        pass\n"
@@ -574,7 +583,7 @@ def test_only_time_spent_computing_counts_as_caught_in_damage(
 
 
 def test_a_check_has_a_lower_priority_before_it_imports_coord(tmp_path, monkeypatch):
-    """The imports of three servers' checks delayed commits."""
+    """At normal priority, the imports of three servers' checks would delay commits."""
     (tmp_path / "telling.py").write_text(
         "import os, sys\n"
         "sys.stderr.write('\\n' * 2**21)  # Blocks until the parent reads.\n"
@@ -585,8 +594,7 @@ def test_a_check_has_a_lower_priority_before_it_imports_coord(tmp_path, monkeypa
         check_in_child(tmp_path / "whatever", "telling")
 
 
-def test_the_program_explains_its_usage(tmp_path: Path) -> None:
-    """Called wrongly it says how to call it; that is no verdict on any file."""
+def test_the_verifier_without_arguments_fails_with_a_usage_message(tmp_path: Path) -> None:
     with pytest.raises(
         StorageError, match=r"usage: python -m coord\.store\.datadir\.verify_snapshot FILE"
     ):
@@ -600,8 +608,9 @@ def test_the_program_explains_its_usage(tmp_path: Path) -> None:
         (bytes(20_000), "not a coord snapshot, or truncated"),
     ],
 )
-def test_something_else_is_not_a_snapshot(tmp_path: Path, content: bytes, message: str) -> None:
-    """Empty and foreign files are named as what they are not."""
+def test_opening_an_empty_invalid_or_missing_snapshot_file_raises_an_error(
+    tmp_path: Path, content: bytes, message: str
+) -> None:
     path = tmp_path / "file"
     path.write_bytes(content)
     with pytest.raises(CorruptionError, match=message):
@@ -613,7 +622,6 @@ def test_something_else_is_not_a_snapshot(tmp_path: Path, content: bytes, messag
 def test_a_newer_snapshot_format_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A file of a later version says so."""
     monkeypatch.setattr(snapshot_file, "SNAPSHOT_FORMAT", 2)
     data = seal_snapshot(b"image" * 1000, METADATA)
     monkeypatch.undo()
@@ -631,16 +639,15 @@ def test_a_newer_snapshot_format_is_refused(
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 8191, 100_000])
-def test_sealing_keeps_image_and_metadata(size: int) -> None:
-    """What is sealed is what is opened; the whole is a number of pages, but for a ragged image."""
+def test_seal_snapshot_round_trips_image_and_metadata_and_pads_to_whole_pages(size: int) -> None:
     image = bytes(range(256)) * (size // 256 + 1)
     data = seal_snapshot(image[:size], METADATA)
     assert open_sealed("snapshot", data) == (image[:size], METADATA, data[-32:])
     assert len(data) % 4096 == 0
 
 
-def test_the_image_opens_in_place(tmp_path: Path) -> None:
-    """The file is an LMDB file: the description behind it does not disturb the engine."""
+def test_lmdb_can_open_a_snapshot_file_in_place(tmp_path: Path) -> None:
+    """The metadata follows the image, where LMDB ignores it."""
     path, _ = snapshot_of(tmp_path)
     env = open_image(path)
     assert env.used_bytes() == 0
@@ -651,8 +658,7 @@ def test_the_image_opens_in_place(tmp_path: Path) -> None:
     assert not path.with_name(path.name + "-lock").exists()
 
 
-def test_both_tree_storages_hold_the_same_state(tmp_path: Path) -> None:
-    """Both kinds of machine reach the same digest from the same entries."""
+def test_a_directory_and_a_simulated_disk_reach_the_same_state(tmp_path: Path) -> None:
     directory, simulated = DirectoryMachine(tmp_path / "data"), SimMachine()
     stores = [bootstrapped(directory), bootstrapped(simulated)]
     for store in stores:

@@ -1,4 +1,6 @@
-"""The space guard: refuse before the disk is full, give up the reserve, resume by itself."""
+"""``SpaceGuard`` rejects writes before the disk is full, and allows them again once space
+is free.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +30,13 @@ class Disk:
         self.looks = 0
 
     def free(self) -> int:
-        """What statvfs would say."""
+        """The free bytes, as statvfs would report them."""
         self.looks += 1
         held = (self.directory / RESERVE_FILE).exists()
         return self.room - SIZE * held
 
 
-def test_writes_pass_while_there_is_room(tmp_path: Path) -> None:
-    """With more than twice the reserve the reserve is allocated and writes pass."""
+def test_with_enough_space_the_reserve_is_allocated_and_writes_are_allowed(tmp_path: Path) -> None:
     disk = Disk(tmp_path, 10 * SIZE)
     guard = SpaceGuard(disk.free, ReserveFile(tmp_path, SIZE))
     assert guard.writes_allowed()
@@ -43,10 +44,12 @@ def test_writes_pass_while_there_is_room(tmp_path: Path) -> None:
     assert (tmp_path / RESERVE_FILE).stat().st_blocks * 512 >= SIZE
 
 
-def test_refused_below_the_reserve_then_the_reserve_is_given_up_then_all_comes_back(
+def test_low_space_rejects_writes_then_releases_the_reserve_until_space_is_freed(
     tmp_path: Path,
 ) -> None:
-    """Less than a reserve free: refused. Less than half: the file goes. Room again: as before."""
+    """Writes stop when less than the reserve's size is free. The reserve is released below half of
+    that.
+    """
     disk = Disk(tmp_path, 10 * SIZE)
     guard = SpaceGuard(disk.free, ReserveFile(tmp_path, SIZE))
     disk.room = 2 * SIZE - 1
@@ -65,8 +68,7 @@ def test_refused_below_the_reserve_then_the_reserve_is_given_up_then_all_comes_b
     assert (tmp_path / RESERVE_FILE).exists()
 
 
-def test_looks_are_rare_while_allowed_and_follow_what_is_written(tmp_path: Path) -> None:
-    """The disk is asked every 256 calls, or earlier when the log has written 4 MiB."""
+def test_free_space_is_checked_every_256_calls_or_after_4_mib_of_log_writes(tmp_path: Path) -> None:
     disk, written = Disk(tmp_path, 10 * SIZE), [0]
     guard = SpaceGuard(disk.free, ReserveFile(tmp_path, SIZE), lambda: written[0])
     disk.looks = 0
@@ -80,8 +82,7 @@ def test_looks_are_rare_while_allowed_and_follow_what_is_written(tmp_path: Path)
     assert not guard.writes_allowed()
 
 
-def test_quota_on_replicated_bytes(tmp_path: Path) -> None:
-    """At the quota user writes are refused, below it they pass again."""
+def test_writes_are_rejected_at_the_storage_quota_and_allowed_below_it(tmp_path: Path) -> None:
     used = [0]
     guard = SpaceGuard(
         lambda: 1 << 40, ReserveFile(tmp_path, SIZE), lambda: 0, lambda: used[0], 1_000
@@ -95,7 +96,7 @@ def test_quota_on_replicated_bytes(tmp_path: Path) -> None:
 
 
 def test_history_does_not_count_against_the_quota(tmp_path: Path) -> None:
-    """It has a bound of its own, and no delete makes it smaller."""
+    """History has a separate limit, and deleting znodes does not shrink it."""
     options = replace(OPTIONS, quota_bytes=1 << 20)
     store = DirectoryMachine(tmp_path / "data", options).open()
     stamp = commands.STAMP.pack(1, 1)
@@ -118,16 +119,19 @@ def test_history_does_not_count_against_the_quota(tmp_path: Path) -> None:
     store.close(clean=True)
 
 
-def test_a_reserve_that_does_not_fit_is_not_held(tmp_path: Path) -> None:
-    """When the file system refuses the allocation, nothing is left behind and writes wait."""
+def test_a_failed_allocation_of_the_reserve_leaves_no_file_and_rejects_writes(
+    tmp_path: Path,
+) -> None:
     huge = 1 << 60
     guard = SpaceGuard(lambda: 1 << 62, ReserveFile(tmp_path, huge))
     assert not guard.writes_allowed()
     assert not (tmp_path / RESERVE_FILE).exists()
 
 
-def test_without_a_descriptor_the_reserve_is_made_later(tmp_path: Path) -> None:
-    """An error that escaped here would end the node's ticks, or the node."""
+def test_allocating_the_reserve_is_retried_after_running_out_of_file_descriptors(
+    tmp_path: Path,
+) -> None:
+    """An uncaught error here would stop the server's timer, or the server itself."""
     disk = Disk(tmp_path, SIZE)
     guard = SpaceGuard(disk.free, ReserveFile(tmp_path, SIZE))
     disk.room = 10 * SIZE
@@ -142,16 +146,15 @@ def test_without_a_descriptor_the_reserve_is_made_later(tmp_path: Path) -> None:
     assert guard.writes_allowed()
 
 
-def test_a_reserve_of_another_size_is_made_anew(tmp_path: Path) -> None:
-    """A leftover of another size (a changed setting, a torn allocation) does not count."""
+def test_a_reserve_file_of_the_wrong_size_is_recreated(tmp_path: Path) -> None:
+    """A changed setting or an interrupted allocation can leave such a file."""
     (tmp_path / RESERVE_FILE).write_bytes(b"short")
     guard = SpaceGuard(lambda: 1 << 40, ReserveFile(tmp_path, SIZE))
     assert guard.writes_allowed()
     assert (tmp_path / RESERVE_FILE).stat().st_size == SIZE
 
 
-def test_free_bytes_are_those_of_the_file_system(tmp_path: Path) -> None:
-    """The default reading agrees with the system's own."""
+def test_free_bytes_of_is_positive_and_at_most_the_size_of_the_file_system(tmp_path: Path) -> None:
     found = os.statvfs(tmp_path)
     assert 0 < free_bytes_of(tmp_path)() <= found.f_blocks * found.f_frsize
 
@@ -168,8 +171,10 @@ def test_unflushed_changes_count_as_used_space(tmp_path):
     assert reserve.held
 
 
-def test_writes_leave_room_for_the_next_two_snapshots(tmp_path: Path) -> None:
-    """Stored snapshots count as room, also while a large deleted one still takes its space."""
+def test_writes_are_rejected_unless_there_is_space_for_two_snapshots(tmp_path: Path) -> None:
+    """Stored snapshots count as available space, and so does, briefly, a deleted one that is still
+    being freed.
+    """
     large = 1 << 30
     disk, stored = Disk(tmp_path, 2 * SIZE + 2 * large), [0]
     guard = SpaceGuard(disk.free, ReserveFile(tmp_path, SIZE), snapshot_bytes=lambda: stored[0])
@@ -192,7 +197,7 @@ def test_writes_leave_room_for_the_next_two_snapshots(tmp_path: Path) -> None:
 
 
 def test_the_quota_applies_as_soon_as_it_is_reached(tmp_path):
-    """It does not wait for the next look at the disk, which can be megabytes away."""
+    """The next check of the disk could come megabytes of writes later."""
     used = [999]
     guard = SpaceGuard(lambda: 2**40, ReserveFile(tmp_path, 1), lambda: 0, lambda: used[0], 1_000)
     assert guard.writes_allowed()
@@ -214,8 +219,12 @@ def test_the_quota_applies_as_soon_as_it_is_reached(tmp_path):
         (0.4, 0.5, 0, None, False),  # The tree's file does not shrink, so it cannot.
     ],
 )
-def test_a_smaller_tree_helps_only_with_snapshots(tmp_path, free, newest, left, quota, is_allowed):
-    """History was dropped in vain, or kept although the user had deleted every znode."""
+def test_would_allow_writes_without_predicts_the_effect_of_a_smaller_tree(
+    tmp_path, free, newest, left, quota, is_allowed
+):
+    """A smaller tree saves space only in snapshots. A wrong prediction would drop history in vain,
+    or keep it although the user has deleted every znode.
+    """
     disk, sizes = Disk(tmp_path, 100 * SIZE), [int(newest * SIZE), 10 * SIZE]
     taken = 0
     guard = SpaceGuard(

@@ -1,4 +1,4 @@
-"""The digest, its samples, and checksums: equal on equal logs, loud on damage."""
+"""The state digest, its periodic samples, and the checksums of records."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ __all__ = ["log"]
 
 
 def damage(env: MemoryEnvironment, table: str, key: bytes, record: bytes) -> None:
-    """Put a record into a table behind the machine's back."""
+    """Write a record directly, bypassing the state machine."""
     handle = getattr(open_tables(env), table)
     with env.write() as txn:
         txn.put(key, record, db=handle)
@@ -34,8 +34,7 @@ def key_of(log: Log, path: bytes) -> bytes:
     return next(key for key, record in contents(log.env)["nodes"].items() if path in record)
 
 
-def test_the_digest_kept_up_to_date_is_the_recomputed_one(log: Log) -> None:
-    """After creates, sets, deletes, sessions and large data, from the records themselves."""
+def test_the_incremental_digest_equals_one_recomputed_from_the_records(log: Log) -> None:
     session = log.open_session()
     log.create("/a", b"x" * 2_000)
     for number in range(70):
@@ -47,31 +46,29 @@ def test_the_digest_kept_up_to_date_is_the_recomputed_one(log: Log) -> None:
         assert digest_of(log.env, txn) == (log.machine.digest, log.machine.replicated_bytes)
 
 
-def test_equal_states_by_other_ways_have_other_digests(log: Log) -> None:
-    """The digest covers history: what happened matters, not only what is there."""
+def test_creating_and_deleting_a_znode_changes_the_digest(log: Log) -> None:
+    """The digest covers history as well as the current znodes."""
     before = log.machine.digest
     log.create("/a")
     log.delete("/a")
     assert log.machine.digest != before
 
 
-def test_a_refused_request_changes_the_digest_by_its_row_only() -> None:
-    """Two members that applied the same refusal agree."""
+def test_replicas_have_the_same_digest_after_a_failed_write() -> None:
     first, second = Log(MemoryEnvironment()), Log(MemoryEnvironment())
     for one in (first, second):
         assert one.delete("/none").code
     assert first.machine.digest == second.machine.digest
 
 
-def test_terms_of_the_sum_do_not_cancel() -> None:
-    """mix64 is not linear: equal differences of checksums give different terms."""
+def test_mix64_is_not_linear() -> None:
+    """Otherwise changes to two checksums could cancel out in the digest's sum."""
     assert (mix64(5) - mix64(3)) & MASK != (mix64(9) - mix64(7)) & MASK
     assert mix64(0) == 0
     assert mix64(1) & MASK > 2**60
 
 
-def test_all_tables_but_meta_are_covered() -> None:
-    """A record in any of them changes the recomputed digest."""
+def test_the_digest_covers_all_tables_except_meta() -> None:
     env = MemoryEnvironment()
     StateMachine(WriteBehind(env))
     found = set()
@@ -83,8 +80,9 @@ def test_all_tables_but_meta_are_covered() -> None:
 
 
 @pytest.mark.uncompiled
-def test_samples_are_taken_at_fixed_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every 4,096 entries, at exactly that entry, wherever the batch ends; they survive."""
+def test_samples_are_taken_every_4096_entries_regardless_of_batching_and_are_stored(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(state_machine, "DIGEST_SAMPLE_MS", 0)
     one, other = MemoryEnvironment(), MemoryEnvironment()
     machine, batched = StateMachine(WriteBehind(one)), StateMachine(WriteBehind(other))
@@ -105,9 +103,10 @@ def test_samples_are_taken_at_fixed_indexes(monkeypatch: pytest.MonkeyPatch) -> 
     assert list(StateMachine(WriteBehind(other)).digests) == list(machine.digests)
 
 
-def test_fast_logs_are_sampled_less_often() -> None:
-    """Not again within ten seconds of log time, but every 32,768 entries in any case: from there
-    on a member that was restarted samples where the others do."""
+def test_samples_within_ten_seconds_are_skipped_except_every_32768_entries() -> None:
+    """From the next multiple of 32,768, a restarted server samples at the same indexes as the
+    others.
+    """
     env = MemoryEnvironment()
     members = [StateMachine(WriteBehind(env))]
     noops = [(EntryKind.NOOP, b"")] * (DIGEST_SAMPLE_ENTRIES - 1)
@@ -128,8 +127,7 @@ def test_fast_logs_are_sampled_less_often() -> None:
 
 @pytest.mark.slow
 @pytest.mark.uncompiled
-def test_the_last_samples_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    """64 of them, in the table too."""
+def test_only_the_newest_64_samples_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "DIGEST_SAMPLE_MS", 0)
     env = MemoryEnvironment()
     machine = StateMachine(WriteBehind(env))
@@ -141,8 +139,9 @@ def test_the_last_samples_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
         assert found[0][0] == 3 * DIGEST_SAMPLE_ENTRIES
 
 
-def test_a_flipped_bit_is_found_by_every_read(log: Log) -> None:
-    """Reader, apply and recomputation name table and key, and say what to do."""
+def test_every_read_of_a_corrupt_record_raises_corruption_error_with_table_and_key(
+    log: Log,
+) -> None:
     log.create("/a", b"data")
     key = key_of(log, b"/a")
     record = contents(log.env)["nodes"][key]
@@ -167,8 +166,9 @@ def test_a_flipped_bit_is_found_by_every_read(log: Log) -> None:
 
 
 @pytest.mark.parametrize("table", ["journal", "sessions", "facts", "ephemerals"])
-def test_damage_in_other_tables_is_found_on_load(log: Log, table: str) -> None:
-    """A machine does not start on a record that is not what was written."""
+def test_a_corrupt_record_outside_the_nodes_table_raises_corruption_error(
+    log: Log, table: str
+) -> None:
     session = log.open_session()
     log.write(requests.Create("/e", b"", OPEN, 1, 0), session)
     log.apply_all(Membership().encode(), kind=EntryKind.CONFIG)
@@ -184,8 +184,7 @@ def test_damage_in_other_tables_is_found_on_load(log: Log, table: str) -> None:
         reads()
 
 
-def test_a_record_under_another_key_is_damage() -> None:
-    """The checksum covers the key: a swapped record is found."""
+def test_unseal_rejects_a_record_under_another_key_or_a_truncated_one() -> None:
     record = seal(b"one", b"body")
     assert unseal("nodes", b"one", record) == b"body"
     with pytest.raises(CorruptionError):

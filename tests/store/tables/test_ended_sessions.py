@@ -22,8 +22,10 @@ def test_other_fields_are_read_without_parsing_the_results() -> None:
     assert decode_ended(record)["ephemerals"] == ("/e",)
 
 
-def test_results_that_are_passed_over_are_not_decoded() -> None:
-    """Decoding a large result here would allocate over 5 MB. Each spans several read buffers."""
+def test_skipped_results_are_not_decoded() -> None:
+    """Decoding a large result would allocate over 5 MB. Each large result spans several read
+    buffers.
+    """
     large, small = (0, 1, (("/a",),) * 60_000), (0, 2, ("/b",))
     record = msgpack.packb({"acked": 0, "results": (large, small, large)})
     expected = (3, len(msgpack.packb((large, small, large))))
@@ -39,7 +41,9 @@ def test_results_that_are_passed_over_are_not_decoded() -> None:
 
 
 def test_only_the_requested_result_is_decoded(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Explaining and listing decode none. Acknowledged writes shift the position of the rest."""
+    """``ended_session`` and ``ended_since`` decode none. Acknowledged results are dropped, which
+    shifts the positions of the rest.
+    """
     log.create("/a")
     session = log.open_session()
     for seq in range(1, 6):

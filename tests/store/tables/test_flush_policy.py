@@ -25,15 +25,14 @@ def commit(env, key, record):
 
 
 def flushed_tree(count, data=b""):
-    """A tree with so many znodes, all in the file."""
+    """A flushed tree with ``count`` znodes."""
     log = Log(MemoryEnvironment())
     assert log.multi(*(Create(f"/{n}", data, OPEN, 0, 0) for n in range(count))).code == 0
     log.machine.flush_tree()
     return log
 
 
-def test_only_the_current_records_take_room():
-    """One that changes often counts once, and one that was deleted again not at all."""
+def test_overwritten_and_deleted_records_do_not_count_towards_the_buffer_size():
     env = WriteBehind(MemoryEnvironment())
     env.buffer_bytes = 16 * KIB
     for number in range(1_000):
@@ -44,8 +43,8 @@ def test_only_the_current_records_take_room():
     assert (env.unflushed_bytes, env.is_flush_due()) == (1_000, False)
 
 
-def test_the_buffer_also_bounds_what_arrives_during_a_flush():
-    """Apply continues for a while, and then waits until the flush has ended."""
+def test_changes_made_during_a_flush_count_towards_the_buffer_limit():
+    """Apply continues until the buffer is full, and then waits for the flush to finish."""
     env, keys = WriteBehind(MemoryEnvironment()), iter(range(10_000))
     env.buffer_bytes = MIB
 
@@ -64,7 +63,9 @@ def test_the_buffer_also_bounds_what_arrives_during_a_flush():
 
 @pytest.mark.parametrize(("znodes", "is_due"), [(300, False), (1_000, True)])
 def test_the_same_changes_are_flushed_sooner_in_a_larger_tree(znodes, is_due):
-    """There they can touch a page each, and the flush holds those pages in memory."""
+    """In a large tree each change can touch a different page, and the flush holds those
+    in memory.
+    """
     log = flushed_tree(znodes, bytes(1_000))
     log.env.buffer_bytes = MIB
     log.multi(*(Set(f"/{n}", b"", -1) for n in range(300)))
@@ -73,8 +74,8 @@ def test_the_same_changes_are_flushed_sooner_in_a_larger_tree(znodes, is_due):
 
 
 @pytest.mark.uncompiled
-def test_a_restart_replays_a_bounded_number_of_entries(monkeypatch):
-    """That includes entries which change no record."""
+def test_the_number_of_unflushed_entries_is_limited_even_if_they_change_nothing(monkeypatch):
+    """A restart has to replay them."""
     monkeypatch.setattr(write_behind, "FLUSH_CHANGES", 1_000)
     log = flushed_tree(1)
     for index in range(100, 5_001, 100):
@@ -83,8 +84,10 @@ def test_a_restart_replays_a_bounded_number_of_entries(monkeypatch):
 
 
 @pytest.mark.uncompiled
-def test_deleted_znodes_do_not_pile_up_in_front_of_a_listing(monkeypatch):
-    """A consumer of a long queue would read all the items that it has taken."""
+def test_deleting_many_stored_znodes_makes_a_flush_due(monkeypatch):
+    """Listings must skip unflushed deletes, so a queue's consumer would reread every item that it
+    took.
+    """
     monkeypatch.setattr(write_behind, "HIDDEN_MAX", 50)
     log = flushed_tree(100)
     log.multi(*(Delete(f"/{n}", -1) for n in range(50)))
@@ -94,7 +97,7 @@ def test_deleted_znodes_do_not_pile_up_in_front_of_a_listing(monkeypatch):
 
 @pytest.mark.slow
 def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
-    """The size that the quota counts does not wait for a flush."""
+    """The data size, which the quota uses, is up to date even without a flush."""
     single = Single()
     peer, store = single.client(), single.store
     peer.call(create("/a"))
@@ -109,7 +112,7 @@ def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
     assert store.tree.flushed_index == store.machine.applied_index
 
 
-def test_a_full_disk_shrinks_the_buffer_and_does_not_wait_for_a_pause():
+def test_a_full_disk_causes_a_smaller_buffer_and_frequent_flushes():
     """Deletes free their pages only in a flush, and other writes are refused until then."""
     single = Single()
     peer, store = single.client(), single.store

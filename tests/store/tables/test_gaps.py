@@ -35,8 +35,10 @@ def advance_flush(env, draw):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
-def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
-    """Records are also written into gaps, and flushes run while gaps are being found."""
+def test_scans_match_a_model_during_concurrent_flushes(seed, monkeypatch):
+    """A gap is a range of deleted keys that scans skip. The test also writes into gaps, and flushes
+    while they are being computed.
+    """
     monkeypatch.setattr(write_behind, "MERGED_RECORDS", 4)
     monkeypatch.setattr(write_behind, "STEP_RECORDS", 4)
     monkeypatch.setattr(overlay, "STEP_KEYS", 6)
@@ -87,7 +89,7 @@ def emptied(tmp_path, monkeypatch):
 
 
 def test_a_listing_skips_the_deleted_children(emptied, monkeypatch):
-    """Reading 50,000 of them takes long enough for an election."""
+    """Reading 50,000 of them would block the server long enough to cause a leader election."""
     read, scan = [], LmdbReadTxn.scan
     monkeypatch.setattr(LmdbReadTxn, "scan", lambda *it: (read.append(r) or r for r in scan(*it)))
 
@@ -95,8 +97,8 @@ def test_a_listing_skips_the_deleted_children(emptied, monkeypatch):
     assert len(KEPT) <= len(read) <= len(KEPT) + 1
 
 
-def test_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
-    """Also after a failed transaction, the end of a session and a restart."""
+def test_znode_and_ephemeral_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
+    """This also holds after a failed transaction, a closed session and a restart."""
     ending, staying = emptied.open_session(), emptied.open_session()
     for session in (ending, staying):
         owned = [Create(f"/{session}-{n}", b"", OPEN, 1, 0) for n in range(3)]

@@ -1,4 +1,4 @@
-"""History: what is recorded, how it is read back, and what is trimmed when."""
+"""The journal: recording, reading and trimming history. The floor is the last trimmed revision."""
 
 from __future__ import annotations
 
@@ -35,8 +35,7 @@ def test_blocks_are_aligned() -> None:
     assert [block_end(block) for block in (0, 1)] == [64, 128]
 
 
-def test_history_tells_who_when_and_what(log: Log) -> None:
-    """Newest first: revision, kind, time, session, address, identities, Stat, data, ACL."""
+def test_history_lists_the_kind_time_author_and_data_of_changes_newest_first(log: Log) -> None:
     session = log.open_session("10.0.0.9:77")
     log.create("/a", b"1", session=session, who=(("digest", "x:y"),))
     log.now_ms = 5
@@ -59,8 +58,7 @@ def test_history_tells_who_when_and_what(log: Log) -> None:
     assert deleted["stat"] is None
 
 
-def test_history_goes_on_across_a_deletion(log: Log) -> None:
-    """A node created again is linked to its predecessor at the path."""
+def test_the_history_of_a_path_continues_across_deletion_and_recreation(log: Log) -> None:
     for _ in range(3):
         log.create("/a")
         log.delete("/a")
@@ -77,7 +75,9 @@ def test_history_lists_all_changes_of_one_transaction(log: Log) -> None:
 
 
 def test_history_is_paged(log: Log) -> None:
-    """``limit`` entries before a revision, which need not be one of the path's own."""
+    """A page has ``limit`` entries before a given revision, which need not have changed
+    the path.
+    """
     log.create("/a")
     for _ in range(6):
         log.set("/a", b"")
@@ -90,8 +90,8 @@ def test_history_is_paged(log: Log) -> None:
     assert changes_of(log.reader, "/none") == []
 
 
-def test_the_beginning_of_a_page_is_not_searched_for_ever(log: Log) -> None:
-    """Any reader may ask, and a node may have changed a hundred thousand times since."""
+def test_a_history_page_that_starts_more_than_500_changes_back_is_rejected(log: Log) -> None:
+    """Any reader can request such a page, and the znode may have changed 100,000 times since."""
     log.create("/a")
     log.create("/b")
     for _ in range(SKIPPED_MAX):
@@ -105,7 +105,7 @@ def test_the_beginning_of_a_page_is_not_searched_for_ever(log: Log) -> None:
 
 @pytest.mark.uncompiled
 def test_the_search_for_a_page_survives_commits_and_trimming(log: Log, monkeypatch) -> None:
-    """It reads a new journal after each pause."""
+    """The search reopens the journal after each pause."""
     monkeypatch.setattr("coord.store.query.history.SEARCHED_BYTES", 0)
     log.create("/a")
     log.create("/b")
@@ -125,8 +125,8 @@ def test_the_search_for_a_page_survives_commits_and_trimming(log: Log, monkeypat
     assert to_end(trimmed) == 2
 
 
-def test_a_page_before_all_that_is_kept_is_empty(log: Log) -> None:
-    """History was cut between two pages."""
+def test_a_page_before_the_retained_history_is_empty(log: Log) -> None:
+    """This happens if history is trimmed between the requests for two pages."""
     log.create("/a")
     log.set("/a", b"")
     journal = log.reader.journal()
@@ -134,8 +134,7 @@ def test_a_page_before_all_that_is_kept_is_empty(log: Log) -> None:
     assert list(history_of(lambda: journal, "/a", 2, 1)) == []
 
 
-def test_changes_are_read_back_as_they_were_told(log: Log) -> None:
-    """Resuming after any revision gives exactly the changes of the later ones."""
+def test_changes_after_any_revision_equal_those_that_apply_returned(log: Log) -> None:
     session = log.open_session()
     told = [
         change
@@ -155,7 +154,6 @@ def test_changes_are_read_back_as_they_were_told(log: Log) -> None:
 
 
 def test_a_limit_never_splits_a_revision(log: Log) -> None:
-    """A revision is given whole, so that the last one given is complete."""
     log.create("/a")
     log.multi(*[requests.Create("/n", b"", OPEN, 2, 0)] * 3)
     log.create("/b")
@@ -164,7 +162,7 @@ def test_a_limit_never_splits_a_revision(log: Log) -> None:
 
 
 def test_only_entries_beyond_the_limit_are_trimmed() -> None:
-    """Whole blocks go once all their entries are too old, when session rows are folded."""
+    """History is trimmed in whole blocks, and only at session checkpoints."""
     log = limited(entries=100)
     log.create("/a", b"0")
     log.skip_to(CHECKPOINT - 1)
@@ -179,7 +177,6 @@ def test_only_entries_beyond_the_limit_are_trimmed() -> None:
 
 
 def test_nothing_is_trimmed_within_the_limits() -> None:
-    """With room for all, the floor stays at 0."""
     log = limited()
     log.create("/a")
     log.skip_to(3 * CHECKPOINT)
@@ -188,7 +185,6 @@ def test_nothing_is_trimmed_within_the_limits() -> None:
 
 
 def test_history_is_trimmed_by_its_size() -> None:
-    """Blocks go, oldest first, until the journal is small enough."""
     log = limited(size=20_000)
     log.create("/a")
     while log.machine.applied_index < CHECKPOINT:
@@ -200,8 +196,10 @@ def test_history_is_trimmed_by_its_size() -> None:
 
 
 @pytest.mark.parametrize(("level", "least", "most"), [(1, 900, CHECKPOINT), (2, 200, 225 + 64)])
-def test_history_far_over_its_size_is_trimmed_at_once(level: int, least: int, most: int) -> None:
-    """From feature level 2; level 1 must keep what release 0.1.0 keeps. Results survive it."""
+def test_history_far_over_its_size_limit_is_trimmed_at_once_from_feature_level_2(
+    level: int, least: int, most: int
+) -> None:
+    """Level 1 must keep the same history as release 0.1.0. Write results survive the trimming."""
     value = bytes(2_000)
     log = limited(size=200 * 2_300)
     log.apply(commands.raise_feature_level(level))
@@ -219,9 +217,8 @@ def test_history_far_over_its_size_is_trimmed_at_once(level: int, least: int, mo
     check_structure(log.env)
 
 
-def test_replaced_data_that_lies_apart_counts_as_history() -> None:
-    """However large the values, history takes no more than its limit and what comes between two
-    looks at it."""
+def test_overwritten_large_values_count_towards_the_history_size_limit() -> None:
+    """History can exceed the limit only by the writes between two checks."""
     limit, value = 200_000, bytes(2_000)
     log = limited(size=limit)
     log.create("/a", value)
@@ -239,7 +236,7 @@ def test_replaced_data_that_lies_apart_counts_as_history() -> None:
 
 
 def test_history_is_trimmed_by_log_time() -> None:
-    """Wall time does not count; blocks whose first entry is too old go."""
+    """A block is trimmed once its first entry is too old. Wall time is not used."""
     log = limited(age_ms=1_000)
     log.create("/a")
     log.skip_to(640)
@@ -261,8 +258,7 @@ def test_history_is_trimmed_by_log_time() -> None:
     assert log.reader.floor == 704
 
 
-def test_resuming_below_the_floor_is_refused() -> None:
-    """At the floor all later changes are known, one below it some may be missing."""
+def test_reading_changes_from_below_the_floor_raises_compacted_error() -> None:
     log = limited(entries=100)
     log.create("/a")
     log.skip_to(CHECKPOINT)
@@ -271,8 +267,7 @@ def test_resuming_below_the_floor_is_refused() -> None:
         next(log.reader.changes_after(log.reader.floor - 1))
 
 
-def test_tombstones_and_old_data_go_with_the_history_that_names_them() -> None:
-    """Until then a deleted path and superseded large data can be read back."""
+def test_tombstones_and_old_values_are_kept_until_their_history_is_trimmed() -> None:
     log = limited(entries=100)
     log.create("/a", b"x" * 2_000)
     log.skip_to(900)
@@ -297,8 +292,9 @@ def test_tombstones_and_old_data_go_with_the_history_that_names_them() -> None:
 
 
 @pytest.mark.parametrize(("revision", "kept"), [(896, 0), (897, 1)])
-def test_a_tombstone_goes_with_the_last_row_that_can_name_it(revision: int, kept: int) -> None:
-    """Rows above the floor are kept, and what they need; the floor itself is gone."""
+def test_a_tombstone_is_kept_only_if_the_delete_is_above_the_floor(
+    revision: int, kept: int
+) -> None:
     log = limited(entries=100)
     log.create("/gone", b"x" * 2_000)
     log.skip_to(revision - 1)
@@ -310,8 +306,7 @@ def test_a_tombstone_goes_with_the_last_row_that_can_name_it(revision: int, kept
     assert len(changes_of(log.reader, "/gone")) == kept
 
 
-def test_spilled_rows_are_trimmed_with_their_block() -> None:
-    """The changes of a big transaction leave nothing behind."""
+def test_the_separate_record_of_a_large_transaction_is_trimmed_with_its_block() -> None:
     log = limited(entries=100)
     log.multi(*[requests.Create("/n", b"", OPEN, 2, 0)] * 9)
     assert len(contents(log.env)["journal"]) == 2
@@ -319,17 +314,16 @@ def test_spilled_rows_are_trimmed_with_their_block() -> None:
     assert not contents(log.env)["journal"]
 
 
-def test_eight_changes_lie_in_the_row_and_nine_apart(log: Log) -> None:
-    """A lone write after a big transaction rewrites its block without it."""
+def test_an_entry_with_more_than_eight_changes_gets_a_separate_journal_record(log: Log) -> None:
+    """Later writes can then rewrite the block without copying those changes."""
     log.multi(*[requests.Create("/n", b"", OPEN, 2, 0)] * 8)
     assert len(contents(log.env)["journal"]) == 1
     log.multi(*[requests.Create("/n", b"", OPEN, 2, 0)] * 9)
     assert len(contents(log.env)["journal"]) == 2
 
 
-def test_what_history_takes_is_counted(log: Log) -> None:
-    """What trimming by size goes by is what the records take, those of a transaction that failed
-    left out; a start goes on from there."""
+def test_the_tracked_history_size_matches_the_stored_records(log: Log) -> None:
+    """``check_structure`` compares them, also after a failed transaction and a restart."""
     for number in range(100):
         log.create(f"/n{number}", b"x" * number * 20)
     check_structure(log.env)
@@ -342,8 +336,7 @@ def test_what_history_takes_is_counted(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_a_session_row_is_kept_as_history_of_its_own(log: Log) -> None:
-    """Opening a session is in the journal with its address, without changes."""
+def test_opening_a_session_adds_a_journal_row_with_its_address(log: Log) -> None:
     session = log.open_session("10.1.1.1:1")
     log.create("/e", mode=CreateMode.EPHEMERAL, session=session)
     (block,) = contents(log.env)["journal"].values()
@@ -354,7 +347,7 @@ def test_a_session_row_is_kept_as_history_of_its_own(log: Log) -> None:
 
 
 def test_a_long_address_is_truncated(log: Log) -> None:
-    """What a row can hold is bounded, whatever a proxy says."""
+    """The size of a row must be limited, whatever address a proxy reports."""
     session = log.open_session("é" * 500)
     log.create("/a", session=session)
     (entry,) = changes_of(log.reader, "/a")
@@ -365,8 +358,7 @@ def test_a_long_address_is_truncated(log: Log) -> None:
     assert row.address == "x" * 63
 
 
-def test_a_row_that_does_not_decode_is_corruption() -> None:
-    """A cut block is named as such, never taken for a shorter one."""
+def test_a_truncated_journal_row_raises_corruption_error() -> None:
     log = Log(MemoryEnvironment())
     log.create("/a")
     (block,) = contents(log.env)["journal"].values()
@@ -374,8 +366,8 @@ def test_a_row_that_does_not_decode_is_corruption() -> None:
         list(rows_of(block[4:] + b"\x00" * (ROW.size - 1)))
 
 
-def test_the_acl_of_the_time_is_kept(log: Log) -> None:
-    """Reading history needs READ under the ACL of that revision: it is there to check."""
+def test_history_records_the_acl_at_each_revision(log: Log) -> None:
+    """Reading history requires READ permission under the ACL of that revision."""
     mine = (Acl(31, "digest", "x:y"),)
     log.create("/a", acl=mine)
     log.write(requests.SetAcl("/a", OPEN, -1), who=(("digest", "x:y"),))
@@ -384,7 +376,7 @@ def test_the_acl_of_the_time_is_kept(log: Log) -> None:
 
 
 @pytest.mark.parametrize("flushes", [False, True])
-def test_dropped_history_takes_no_session_results_with_it(log: Log, flushes: bool) -> None:
+def test_dropping_history_keeps_the_write_results_of_sessions(log: Log, flushes: bool) -> None:
     """A restart recovers the newest results from history. The incomplete block is never dropped."""
     session = log.open_session()
     log.create("/a", bytes(2_000), session=session)

@@ -1,4 +1,4 @@
-"""Sessions at apply: open, attach, end, and each write exactly once."""
+"""Sessions in the state machine: open, attach, close, expiry, and exactly-once writes."""
 
 from __future__ import annotations
 
@@ -36,8 +36,7 @@ def row_of(log: Log, session: int) -> SessionRow:
     return row
 
 
-def test_a_session_is_named_by_the_index_of_its_entry(log: Log) -> None:
-    """Its generation is 1, its row says who opened it; the body brings the secret's hash back."""
+def test_a_new_session_has_its_entrys_index_as_id_and_generation_1(log: Log) -> None:
     log.skip_to(4)
     applied = log.apply(commands.open_session(7_000, b"hash", "10.0.0.1:5", "me"))
     assert (applied.session, applied.generation, applied.body) == (5, 1, (b"hash",))
@@ -47,8 +46,7 @@ def test_a_session_is_named_by_the_index_of_its_entry(log: Log) -> None:
     assert (row.last_seq, row.acked, row.ephemerals) == (0, 0, 0)
 
 
-def test_there_is_a_most_of_sessions() -> None:
-    """One more is refused; ending one makes room."""
+def test_opening_a_session_beyond_the_limit_fails_until_another_is_closed() -> None:
     log = Log(MemoryEnvironment(), ApplyLimits(sessions=2))
     first, _ = log.open_session(), log.open_session()
     opening = commands.open_session(1_000, b"", "", "")
@@ -57,8 +55,7 @@ def test_there_is_a_most_of_sessions() -> None:
     assert log.apply(opening).code == 0
 
 
-def test_a_repeated_write_is_applied_once_and_answers_its_first_result(log: Log) -> None:
-    """Same code and body, whatever happened in between; no change, no new version."""
+def test_a_repeated_write_is_applied_once_and_returns_its_first_result(log: Log) -> None:
     session = log.open_session()
     log.create("/a")
     first = log.apply(numbered(session, 1))
@@ -71,8 +68,7 @@ def test_a_repeated_write_is_applied_once_and_answers_its_first_result(log: Log)
     assert log.machine.sessions.results_of(session, 1) == (0, first.index, first.body)
 
 
-def test_a_repeat_in_the_same_batch_is_recognised(log: Log) -> None:
-    """The first of the two counts although nothing is committed yet."""
+def test_a_write_repeated_within_one_batch_is_applied_once(log: Log) -> None:
     session = log.open_session()
     log.create("/a")
     batch = log.apply_all(numbered(session, 1), numbered(session, 1), numbered(session, 2))
@@ -81,8 +77,8 @@ def test_a_repeat_in_the_same_batch_is_recognised(log: Log) -> None:
     assert log.stat("/a").version == 2
 
 
-def test_a_refused_request_consumes_its_number(log: Log) -> None:
-    """Its code is the result a repeat gets, even when it would succeed now."""
+def test_a_failed_write_consumes_its_sequence_number(log: Log) -> None:
+    """A retry gets the same error, even if the write would now succeed."""
     session = log.open_session()
     create = requests.Create("/a", b"", OPEN, 0, 0)
     log.create("/a")
@@ -95,8 +91,7 @@ def test_a_refused_request_consumes_its_number(log: Log) -> None:
     assert row_of(log, session).last_seq == 1
 
 
-def test_a_write_ahead_of_its_predecessor_has_no_effect(log: Log) -> None:
-    """Only last + 1 is accepted, and nothing is consumed otherwise."""
+def test_a_write_that_skips_a_sequence_number_fails_with_sequence_gap_error(log: Log) -> None:
     session = log.open_session()
     log.create("/a")
     assert log.apply(numbered(session, 2)).code == SequenceGapError.code
@@ -104,8 +99,7 @@ def test_a_write_ahead_of_its_predecessor_has_no_effect(log: Log) -> None:
     assert log.stat("/a").version == 0
 
 
-def test_acknowledged_results_are_forgotten(log: Log) -> None:
-    """Results of ids in (acknowledged, last] are kept; a repeat of an older one is unknown."""
+def test_acknowledged_results_are_dropped_and_a_retry_gets_result_unknown_error(log: Log) -> None:
     session = log.open_session()
     log.create("/a")
     for seq, acked in ((1, 0), (2, 0), (3, 1)):
@@ -115,8 +109,8 @@ def test_acknowledged_results_are_forgotten(log: Log) -> None:
     assert log.apply(numbered(session, 1)).code == ResultUnknownError.code
 
 
-def test_an_acknowledgement_ahead_of_the_last_write_is_limited(log: Log) -> None:
-    """A client that claims too much cannot make the table inconsistent."""
+def test_an_acknowledgement_beyond_the_last_write_is_clamped(log: Log) -> None:
+    """A faulty client must not be able to make the session table inconsistent."""
     session = log.open_session()
     log.create("/a")
     log.apply(numbered(session, 1, acked=100))
@@ -127,8 +121,8 @@ def test_an_acknowledgement_ahead_of_the_last_write_is_limited(log: Log) -> None
     assert (row.acked, row.last_seq, len(row.results)) == (1, 2, 1)
 
 
-def test_unacknowledged_results_have_a_most() -> None:
-    """One more write than that is refused without being consumed."""
+def test_a_write_beyond_the_limit_of_unacknowledged_results_is_rejected() -> None:
+    """The rejected write does not consume its sequence number."""
     log = Log(MemoryEnvironment(), ApplyLimits(writes_in_flight=2))
     session = log.open_session()
     log.create("/a")
@@ -137,8 +131,7 @@ def test_unacknowledged_results_have_a_most() -> None:
     assert log.apply(numbered(session, 3, acked=1)).code == 0
 
 
-def test_an_attach_makes_older_writes_void(log: Log) -> None:
-    """The generation grows; commands of the old one answer SessionMoved and change nothing."""
+def test_after_an_attach_writes_of_the_old_generation_get_session_moved_error(log: Log) -> None:
     session = log.open_session()
     log.create("/a")
     log.apply(numbered(session, 1))
@@ -152,16 +145,15 @@ def test_an_attach_makes_older_writes_void(log: Log) -> None:
     assert log.apply(numbered(session, 2, generation=2)).code == 0
 
 
-def test_the_same_attach_again_has_no_effect(log: Log) -> None:
-    """A resent attach gives the same answer and no new generation."""
+def test_a_repeated_attach_returns_the_same_result_and_generation(log: Log) -> None:
     session = log.open_session()
     attach = commands.attach_session(session, b"n1", 3_000, "x", restart_seq=False)
     first, second = log.apply(attach), log.apply(attach)
     assert (first.generation, first.body) == (second.generation, second.body) == (2, (b"n1", 0))
 
 
-def test_an_attach_may_restart_the_numbers(log: Log) -> None:
-    """ZooKeeper connections count from 1 on every connection; old results are dropped."""
+def test_an_attach_with_restart_seq_resets_sequence_numbers_and_drops_results(log: Log) -> None:
+    """Writes over the ZooKeeper protocol are numbered from 1 on every connection."""
     session = log.open_session()
     log.create("/a")
     log.apply(numbered(session, 1))
@@ -172,8 +164,8 @@ def test_an_attach_may_restart_the_numbers(log: Log) -> None:
     assert row_of(log, session).last_seq == 1
 
 
-def test_only_the_last_addresses_are_remembered(log: Log) -> None:
-    """A session that moves all the time does not grow."""
+def test_a_session_keeps_only_its_most_recent_addresses(log: Log) -> None:
+    """A session that keeps reconnecting must not grow without limit."""
     session = log.open_session()
     for number in range(12):
         nonce = b"%d" % number
@@ -184,7 +176,6 @@ def test_only_the_last_addresses_are_remembered(log: Log) -> None:
 
 
 def test_closing_deletes_all_ephemerals_at_one_revision(log: Log) -> None:
-    """One entry, one revision, sorted by path; other sessions keep theirs."""
     session, other = log.open_session(), log.open_session()
     log.create("/z")
     for path in ("/z/2", "/1", "/z/3"):
@@ -200,8 +191,7 @@ def test_closing_deletes_all_ephemerals_at_one_revision(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_ephemerals_of_the_same_batch_go_too(log: Log) -> None:
-    """A node created right before the end of its session, in the same batch, is deleted."""
+def test_closing_a_session_deletes_an_ephemeral_created_in_the_same_batch(log: Log) -> None:
     session = log.open_session()
     create = requests.Create("/e", b"", OPEN, 1, 0)
     log.apply_all(
@@ -212,8 +202,7 @@ def test_ephemerals_of_the_same_batch_go_too(log: Log) -> None:
     check_structure(log.env)
 
 
-def test_an_ended_session_can_do_nothing(log: Log) -> None:
-    """Writes, attach, close and expiry answer SessionExpired; an ephemeral cannot appear."""
+def test_every_command_of_a_closed_session_fails_with_session_expired_error(log: Log) -> None:
     session = log.open_session()
     log.close(session)
     create = requests.Create("/e", b"", OPEN, 1, 0)
@@ -228,8 +217,8 @@ def test_an_ended_session_can_do_nothing(log: Log) -> None:
     assert log.reader.get("/e") is None
 
 
-def test_expiry_names_the_generation(log: Log) -> None:
-    """An expiry decided before the session was attached again is void."""
+def test_an_expiry_of_an_old_session_generation_is_rejected(log: Log) -> None:
+    """The client has reconnected since the leader decided to expire the session."""
     session = log.open_session()
     log.apply(commands.attach_session(session, b"n", 1_000, "", restart_seq=False))
     expire = commands.expire_session(session, 1, {})
@@ -239,8 +228,7 @@ def test_expiry_names_the_generation(log: Log) -> None:
     assert log.machine.sessions.get(session) is None
 
 
-def test_why_a_session_ended_can_be_asked(log: Log) -> None:
-    """The post-mortem has reason, addresses, what it owned, and its results."""
+def test_an_ended_session_keeps_its_reason_addresses_ephemeral_paths_and_results(log: Log) -> None:
     session = log.open_session("10.0.0.1:5")
     created = log.create("/e", mode=CreateMode.EPHEMERAL, session=session)
     log.now_ms = 30
@@ -256,8 +244,8 @@ def test_why_a_session_ended_can_be_asked(log: Log) -> None:
     assert log.machine.ended_session(999) is None
 
 
-def test_a_post_mortem_is_kept_for_its_time() -> None:
-    """It goes at the end of the journal block in which its time in the log is over."""
+def test_the_record_of_an_ended_session_is_deleted_after_its_retention_time() -> None:
+    """It is deleted at the end of the journal block in which that log time is reached."""
     log = Log(MemoryEnvironment(), ApplyLimits(results_after_end_ms=100))
     first, second = log.open_session(), log.open_session()
     log.close(first)
@@ -280,7 +268,7 @@ def test_a_post_mortem_is_kept_for_its_time() -> None:
 
 
 def test_all_sessions_can_be_ended_at_once(log: Log) -> None:
-    """After a restore no session goes on: one entry, one revision."""
+    """A restore uses this command, because no session may survive it."""
     sessions = [log.open_session() for _ in range(3)]
     for number, session in enumerate(sessions):
         log.create(f"/e{number}", mode=CreateMode.EPHEMERAL, session=session)
@@ -298,8 +286,10 @@ def end_all() -> bytes:
 
 
 @pytest.mark.parametrize("at", [SESSION_FOLD_ENTRIES - 2, SESSION_FOLD_ENTRIES, 1_100])
-def test_sessions_are_recovered_around_a_checkpoint(log: Log, at: int) -> None:
-    """Rows are written every 1,024 entries, the journal brings what came after."""
+def test_sessions_survive_a_restart_with_writes_before_and_after_a_checkpoint(
+    log: Log, at: int
+) -> None:
+    """Sessions are stored every 1,024 entries, and later changes are recovered from the journal."""
     session, quiet = log.open_session(), log.open_session()
     log.create("/a")
     log.apply(numbered(session, 1))
@@ -321,8 +311,7 @@ def test_sessions_are_recovered_around_a_checkpoint(log: Log, at: int) -> None:
     assert [row_of(log, one) for one in (session, quiet)] == before
 
 
-def test_a_reader_of_the_table_sees_whole_batches_only(log: Log) -> None:
-    """While a batch is applied in steps, the session table stays as it was."""
+def test_the_session_table_is_unchanged_until_a_batch_is_fully_applied(log: Log) -> None:
     session = log.open_session()
     log.create("/a")
     stamp = commands.STAMP.pack(0, 0)

@@ -1,4 +1,4 @@
-"""The layer over the tree's environment: what it shows is what was committed, folded or not."""
+"""The tree's write-behind buffer: reads return the committed records, whether flushed or not."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ STEPS = st.lists(
 
 
 def shown(txn: ReadTxn, table: Table, *, is_lazy: bool) -> dict[bytes, bytes]:
-    """Everything a reader sees, by every way of looking."""
+    """The records that ``txn`` sees, after checking that all read methods agree."""
     found = dict(txn.scan(table, b""))
     assert list(found) == sorted(found)
     assert list(txn.scan_back(table, b"")) == list(found.items())[::-1]
@@ -48,7 +48,7 @@ def shown(txn: ReadTxn, table: Table, *, is_lazy: bool) -> dict[bytes, bytes]:
 
 @pytest.fixture(scope="module")
 def small_steps() -> Iterator[None]:
-    """A fold of a few records takes several steps."""
+    """Make a flush of a few records take several steps."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(write_behind, "STEP_RECORDS", 1)
         yield
@@ -58,8 +58,10 @@ def small_steps() -> Iterator[None]:
 @pytest.mark.parametrize("name", ["nodes", "journal"])
 @pytest.mark.usefixtures("small_steps")
 @given(steps=STEPS)
-def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> None:
-    """Committed changes for readers, its own too for the writer, sealed wherever they lie."""
+def test_reads_match_a_dict_after_random_writes_commits_and_flushes(
+    name: str, steps: list[tuple[Any, ...]]
+) -> None:
+    """Readers see committed changes, and the writer also sees its uncommitted ones."""
     engine = MemoryEnvironment()
     env = WriteBehind(engine)
     table = env.table(name)
@@ -112,7 +114,7 @@ def test_it_shows_what_a_dict_would(name: str, steps: list[tuple[Any, ...]]) -> 
 
 
 def test_scattered_creates_and_deletes_are_listed_in_order():
-    """Commits of a few distant keys alternate with ones of many."""
+    """Commits of a few scattered keys are mixed with commits of many keys."""
     draw, env, model = random.Random(1), WriteBehind(MemoryEnvironment()), set()
     table = env.table("nodes")
     for number in range(90):
@@ -139,9 +141,9 @@ class CountedKey(bytes):
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
-def test_a_scan_does_not_walk_what_has_changed_elsewhere(is_committed: bool) -> None:
-    """It finds the place of its range, however much was written since the last fold; what came
-    since the last scan is sorted in."""
+def test_a_scan_does_not_iterate_over_unflushed_changes_outside_its_range(
+    is_committed: bool,
+) -> None:
     env = WriteBehind(MemoryEnvironment())
     table = env.table("nodes")
     view: ReadTxn | WriteTxn
@@ -162,8 +164,7 @@ def test_a_scan_does_not_walk_what_has_changed_elsewhere(is_committed: bool) -> 
     assert [key for key, _ in view.scan(table, b"1234+", b"1235")] == [b"1234,"]
 
 
-def test_a_flush_that_fails_may_be_tried_again() -> None:
-    """Nothing has changed meanwhile: neither what is shown nor what the engine holds."""
+def test_a_failed_flush_changes_nothing_and_can_be_retried() -> None:
     engine = FailingEnvironment(MemoryEnvironment())
     env = WriteBehind(cast("Environment", engine))
     table = env.table("nodes")
@@ -187,7 +188,7 @@ def test_a_flush_that_fails_may_be_tried_again() -> None:
 
 
 def test_large_records_make_a_flush_due_sooner() -> None:
-    """The commit of 8 MiB blocked the event loops of all servers at the same moment."""
+    """A commit of 8 MiB would block the event loops of all servers at the same moment."""
     for size, least, most in ((1 << 20, 2 << 20, 3 << 20), (1_000, 5 << 20, 8 << 20)):
         env = WriteBehind(MemoryEnvironment())
         env.buffer_bytes, table, keys = 8 << 20, env.table("blobs"), count()
@@ -201,7 +202,9 @@ def test_large_records_make_a_flush_due_sooner() -> None:
 @pytest.mark.parametrize("replacement", [None, NO_CRC + b"small"])
 @pytest.mark.parametrize("is_dropped_once", [False, True])
 def test_a_large_record_is_removed_without_reading_it(replacement, is_dropped_once) -> None:
-    """Once its pages had left the cache, that took the event loop 10 to 100 ms per MiB."""
+    """If its pages are not cached, reading it would block the event loop for 10 to 100 ms
+    per MiB.
+    """
     engine = MemoryEnvironment()
     env = WriteBehind(engine)
     table = cast("BehindTable", env.table("blobs"))
