@@ -1,4 +1,4 @@
-"""Whole clusters of cores under faults: every invariant after every event, recovery at the end.
+"""Raft clusters under random faults keep every invariant after every event, and then recover.
 
 ``python -m tests.raft.test_chaos FIRST LAST [SIZE] [membership]`` runs further seeds.
 """
@@ -36,8 +36,9 @@ ACTIONS = [
 @pytest.mark.parametrize("membership", [False, True], ids=["fixed", "changing"])
 @pytest.mark.parametrize("size", [3, 5])
 def test_invariants_hold_under_faults(size: int, *, membership: bool) -> None:
-    """Crashes, restarts, partitions, pauses, slow disks, lost, late and repeated messages,
-    snapshots, transfers and membership changes break no invariant, and all recover from them."""
+    """The faults are crashes, partitions, pauses, slow disks, and lost, late and repeated messages.
+    They are mixed with snapshots, leadership transfers and membership changes.
+    """
     written = served = 0
     for seed in range(12 if size == 3 else 6):
         chaos = Chaos(seed, size, membership=membership)
@@ -60,7 +61,7 @@ def test_invariants_hold_under_faults(size: int, *, membership: bool) -> None:
     repeat=st.sampled_from([0.0, 0.2]),
     straggle=st.sampled_from([0.0, 0.1, 0.4]),
 )
-def test_any_schedule_is_safe(
+def test_invariants_hold_for_any_combination_of_faults_rates_and_limits(
     seed: int,
     size: int,
     actions: set[str],
@@ -69,7 +70,6 @@ def test_any_schedule_is_safe(
     repeat: float,
     straggle: float,
 ) -> None:
-    """Hypothesis chooses faults, rates and limits; noise comes from the seed."""
     chaos = Chaos(seed, size, membership=True, **knobs)
     chaos.choose(actions)
     chaos.faults.drop, chaos.faults.repeat, chaos.faults.straggle = drop, repeat, straggle
@@ -77,8 +77,8 @@ def test_any_schedule_is_safe(
     chaos.run(2 * SECOND)
 
 
-def test_a_seed_repeats_its_run() -> None:
-    """Same seed, same trace, event for event: a failure can be replayed."""
+def test_the_same_seed_gives_the_same_trace() -> None:
+    """This allows a failure to be replayed."""
     traces = []
     for _ in range(2):
         chaos = Chaos(7, 3, membership=True)

@@ -44,8 +44,8 @@ def ticks_to_elect(lab, delays, limit=20 * TIMEOUT_MAX):
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("delay", [1, 3, 5, 8])
-def test_the_first_election_after_a_crash_succeeds_at_any_distance(size, delay):
-    """Distant candidates each gave way to the other, and writes waited for further timeouts."""
+def test_the_first_election_after_a_leader_crash_succeeds_despite_network_delay(size, delay):
+    """If distant candidates each yielded to the other, writes would wait for further timeouts."""
     lab = without_leader(size)
 
     ticks = ticks_to_elect(lab, dict.fromkeys(permutations(lab.peers, 2), delay))
@@ -65,7 +65,7 @@ def test_the_first_election_after_a_crash_succeeds_at_any_distance(size, delay):
         pytest.param("23 32 25 52", id="3 and 5 reach only 2"),
     ],
 )
-def test_a_higher_id_that_cannot_win_does_not_prevent_an_election(links, delay):
+def test_a_poorly_connected_server_with_a_higher_id_does_not_prevent_an_election(links, delay):
     delays = {(int(frm), int(to)): delay for frm, to in links.split()}
     for seed in range(10):
         lab = without_leader(5, seed, links_close=seed % 2)
@@ -75,7 +75,7 @@ def test_a_higher_id_that_cannot_win_does_not_prevent_an_election(links, delay):
         assert any(lab[node].role is Role.LEADER for node in (2, 3, 4)), seed
 
 
-def test_a_higher_id_that_loses_only_the_leaders_messages_does_not_depose_it():
+def test_a_follower_with_a_higher_id_that_misses_heartbeats_does_not_depose_the_leader():
     lab = Lab(3)
     term = lab.elect(1).term
 

@@ -1,4 +1,7 @@
-"""Followers count too: docs/internals/decisions/0045-followers-count-too.md, one test per claim."""
+"""A follower can commit an entry by counting the leader's durable copy and its own as a majority.
+
+See docs/internals/decisions/0045-followers-count-too.md.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,8 @@ from coord.raft import messages as m
 from tests.raft.lab import Lab, incarnation, log_of, say
 
 
-def test_a_follower_whose_clients_wait_commits_by_counting() -> None:
-    """The leader tells it what its own disk has, before anybody has acknowledged: with its own copy
-    that is a majority. Nothing is applied that its own disk does not have."""
+def test_a_follower_with_waiting_clients_commits_once_it_and_the_leader_have_synced() -> None:
+    """The leader sends its durable index before any follower has acknowledged the entry."""
     lab = Lab(3)
     lab.elect(1)
     lab[1].awaiting.add(NodeId(2))
@@ -27,9 +29,10 @@ def test_a_follower_whose_clients_wait_commits_by_counting() -> None:
     assert lab.peers[2].applied == [b"a"]
 
 
-def test_a_read_sees_what_a_follower_has_committed_by_counting() -> None:
-    """The follower's client has its answer; the leader has not heard of it, and must not answer a
-    read with less (dissertation §6.4 step 2)."""
+def test_a_read_on_the_leader_covers_an_entry_that_only_a_follower_has_committed() -> None:
+    """The follower's client already has its reply, so the read must include that write
+    (dissertation §6.4 step 2).
+    """
     lab = Lab(3)
     lab.elect(1)
     lab[1].awaiting.add(NodeId(2))
@@ -46,8 +49,8 @@ def test_a_read_sees_what_a_follower_has_committed_by_counting() -> None:
     assert lab.peers[1].reads == {7: 3}
 
 
-def test_two_of_five_are_no_majority() -> None:
-    """The leader tells nobody what would not help."""
+def test_the_leader_of_five_voters_does_not_send_its_durable_index() -> None:
+    """The leader and one follower are not a majority, so the message would be useless."""
     lab = Lab(5)
     lab.elect(1)
     lab[1].awaiting.add(NodeId(2))
@@ -58,7 +61,9 @@ def test_two_of_five_are_no_majority() -> None:
 
 
 @pytest.mark.parametrize(("term", "committed"), [(3, 1), (4, 3)])
-def test_5_4_2_a_follower_too_counts_only_entries_of_the_term(term: int, committed: int) -> None:
+def test_5_4_2_a_follower_commits_by_counting_only_entries_of_the_current_term(
+    term: int, committed: int
+) -> None:
     """§5.4.2, figure 8: an entry of an older term may be on a majority and still be replaced."""
     lab = Lab(3)
     lab.start(2, term=4, log=log_of(3, term))
@@ -69,8 +74,8 @@ def test_5_4_2_a_follower_too_counts_only_entries_of_the_term(term: int, committ
     assert lab[2].commit == committed
 
 
-def test_the_word_of_another_incarnation_is_not_counted() -> None:
-    """Identity: the disk of a former life is gone."""
+def test_a_durable_index_from_another_incarnation_of_the_leader_is_not_counted() -> None:
+    """A different incarnation has a different disk."""
     lab = Lab(3)
     lab.start(2, term=4, log=log_of(3, 4))
     lab.feed(say(m.Heartbeat, 1, 2, 4, 1, 1, 0))
@@ -80,8 +85,7 @@ def test_the_word_of_another_incarnation_is_not_counted() -> None:
     assert lab[2].commit == 1
 
 
-def test_what_a_follower_needs_to_count_may_get_lost() -> None:
-    """It learns of the commit from the next heartbeat."""
+def test_a_follower_commits_on_the_next_heartbeat_if_the_durable_index_is_lost() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab[1].awaiting.add(NodeId(2))

@@ -1,4 +1,4 @@
-"""The interaction scripts of ``testdata/``: what a cluster says and does, line by line."""
+"""Runs the scripts in ``testdata/``, which list commands to a cluster and their expected output."""
 
 from __future__ import annotations
 
@@ -13,13 +13,11 @@ SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_interaction(path: Path, *, rewrite: bool) -> None:
-    """The script prints what it says it prints."""
+def test_each_script_produces_its_expected_output(path: Path, *, rewrite: bool) -> None:
     datadriven.check(path, Interaction().handle, rewrite=rewrite)
 
 
-def test_rewriting_keeps_comments_and_commands() -> None:
-    """A rewritten script differs only in what follows the separators."""
+def test_rewriting_a_script_replaces_only_the_expected_output() -> None:
     text = "# why\n\none a k=v\n----\nold\n\n# end\n"
     cases, after = datadriven.parse(text)
 
@@ -28,8 +26,7 @@ def test_rewriting_keeps_comments_and_commands() -> None:
     assert rewritten == text.replace("old", "new")
 
 
-def test_a_difference_is_an_error(tmp_path: Path) -> None:
-    """A script whose output changed fails and names the line."""
+def test_a_script_with_unexpected_output_fails_with_its_line_number(tmp_path: Path) -> None:
     script = tmp_path / "script.txt"
     script.write_text("cluster 1\n----\nsomething else\n")
 

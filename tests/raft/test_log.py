@@ -1,4 +1,6 @@
-"""RaftLog against a plain list, with its writes completed late, evicted and compacted."""
+"""``RaftLog`` is compared with a list while writes complete late and entries are evicted or
+compacted.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(count=st.integers(1, 6), raise_term=st.booleans(), kind=st.sampled_from(EntryKind))
     def append(self, count: int, kind: EntryKind, *, raise_term: bool) -> None:
-        """A run at the end."""
+        """Append a slice."""
         self.term += raise_term
         payloads = [b"%d" % (self.serial + i) for i in range(count)]
         self.serial += count
@@ -85,14 +87,14 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(max_bytes=st.integers(1, 12))
     def apply(self, max_bytes: int) -> None:
-        """The state machine takes what it may."""
+        """Apply committed entries, up to ``max_bytes``."""
         for each in self.log.take_committed(max_bytes):
             self.applied += each.payloads
         self.log.applied_to(self.log.cursor)
 
     @rule(keep=st.integers(0, 3))
     def compact(self, keep: int) -> None:
-        """The log is cut behind what is applied."""
+        """Compact some of the applied entries."""
         index = self.log.applied - keep
         if index <= self.compacted or index > self.storage.last_index():
             return
@@ -124,7 +126,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @invariant()
     def same(self) -> None:
-        """Terms, ends and marks agree with the model."""
+        """Terms and indexes agree with the model."""
         if not hasattr(self, "log"):
             return
         log = self.log
@@ -155,8 +157,9 @@ TestLog.settings = settings(max_examples=60, stateful_step_count=40, deadline=No
         (make_slice(7, 3, b"x"), 7),
     ],
 )
-def test_first_conflict(incoming: LogSlice, conflict: int | None) -> None:
-    """Where an incoming run differs from what is there, or goes beyond it."""
+def test_first_conflict_returns_the_first_index_that_differs_or_is_new(
+    incoming: LogSlice, conflict: int | None
+) -> None:
     log = RaftLog(MemoryStorage(), CONFIG, Index(0))
     log.append(make_slice(1, 1, b"1", b"2", b"3"))
     log.append(make_slice(4, 3, b"4", b"5", b"6"))
@@ -164,8 +167,7 @@ def test_first_conflict(incoming: LogSlice, conflict: int | None) -> None:
     assert log.first_conflict(incoming) == conflict
 
 
-def test_limiting_keeps_at_least_one_entry() -> None:
-    """An entry larger than the limit travels alone."""
+def test_limit_to_bytes_keeps_at_least_one_entry() -> None:
     whole = make_slice(5, 1, b"xxxx", b"y", b"z")
 
     assert limit_to_bytes(whole, 3).payloads == [b"xxxx"]
@@ -178,8 +180,7 @@ def test_limiting_keeps_at_least_one_entry() -> None:
             assert piece == limit_to_bytes(sub_slice(whole, piece.first, whole.last), max_bytes)
 
 
-def test_sub_slices_are_made_without_copying_the_whole() -> None:
-    """The run itself is given if nothing is cut off."""
+def test_sub_slice_returns_the_same_object_for_the_full_range() -> None:
     whole = make_slice(5, 1, b"a", b"b", b"c")
 
     assert sub_slice(whole, Index(5), Index(7)) is whole
@@ -187,7 +188,7 @@ def test_sub_slices_are_made_without_copying_the_whole() -> None:
 
 
 def test_only_commands_of_one_term_are_joined() -> None:
-    """A run is of one term and kind; configurations stay alone."""
+    """A slice has one term and one kind, and configuration entries are never joined."""
     config = LogSlice(Index(3), Term(1), EntryKind.CONFIG, [b"c"])
 
     assert joined([make_slice(1, 1, b"a"), make_slice(2, 1, b"b"), config]) == make_slice(
@@ -197,8 +198,7 @@ def test_only_commands_of_one_term_are_joined() -> None:
     assert joined([config, make_slice(4, 1, b"d")]) is config
 
 
-def test_the_tail_refuses_holes() -> None:
-    """A run must follow the last entry."""
+def test_the_tail_rejects_a_slice_that_leaves_a_gap() -> None:
     tail = Tail(Index(1))
     tail.append(make_slice(1, 1, b"a"))
 
@@ -219,8 +219,8 @@ def settled(*slices: LogSlice) -> RaftLog:
     return log
 
 
-def test_what_is_handed_out_and_not_applied_is_bounded() -> None:
-    """A backlog stays in the log: more is handed out only as the state machine keeps up."""
+def test_the_number_of_entries_handed_out_but_not_yet_applied_is_limited() -> None:
+    """A backlog stays in the log until the state machine catches up."""
     most = make_slice(1, 1, *[b"x"] * HANDED_OUT_MAX)
     log = settled(most, make_slice(HANDED_OUT_MAX + 1, 1, b"one more"))
 
@@ -231,8 +231,7 @@ def test_what_is_handed_out_and_not_applied_is_bounded() -> None:
     assert (full, log.may_hand_out) == (False, True)
 
 
-def test_the_cache_is_bounded() -> None:
-    """What is applied leaves memory beyond the cache size; a small backlog stays."""
+def test_a_cache_over_its_size_evicts_applied_entries_and_keeps_a_small_backlog() -> None:
     log = settled(*(make_slice(index, 1, b"x" * 100) for index in range(1, 6)))
     before = log.tail.bytes
     log.take_committed(1 << 20)
@@ -244,7 +243,9 @@ def test_the_cache_is_bounded() -> None:
 
 
 def test_a_backlog_of_a_slow_state_machine_is_read_from_storage() -> None:
-    """It would grow without bound: the leader hears only of what is durable."""
+    """In memory it would grow without limit, because followers report only durability to the
+    leader, not apply progress.
+    """
     log = settled(*(make_slice(index, 1, b"x" * 100) for index in range(1, 1_001)))
 
     assert log.tail.bytes <= CONFIG.cache_bytes

@@ -1,4 +1,4 @@
-"""The facade: configuration, statistics, and what a driver relies on."""
+"""The ``RaftNode`` API: configuration, ``Ready`` objects, statistics and tracing."""
 
 from __future__ import annotations
 
@@ -32,24 +32,22 @@ from tests.raft.memory_storage import MemoryStorage
         ({"stuck_commit_ticks": 20}, "stuck_commit_ticks must exceed"),
     ],
 )
-def test_configurations_that_cannot_work_are_refused(change: dict[str, int], message: str) -> None:
-    """Relations between settings are checked when a node is made."""
+def test_an_invalid_configuration_raises_value_error(change: dict[str, int], message: str) -> None:
     config = replace(RaftConfig(NodeId(1), Incarnation(5)), **change)  # type: ignore[arg-type]
 
     with pytest.raises(ValueError, match=message):
         RaftNode(config, MemoryStorage(), lambda _bound: 0, Index(0))
 
 
-def test_a_quiet_node_has_nothing_to_do() -> None:
-    """Without input there is no Ready, so a driver's loop ends."""
+def test_an_idle_node_has_no_ready() -> None:
+    """The caller's loop over ``has_ready`` would otherwise never end."""
     lab = Lab(3)
     lab.elect(1)
 
     assert not any(lab[node].has_ready() for node in (1, 2, 3))
 
 
-def test_readies_without_durable_parts_need_not_be_persisted() -> None:
-    """Heartbeats wait for nothing."""
+def test_a_ready_with_only_heartbeats_neither_needs_a_sync_nor_waits_for_one() -> None:
     lab = Lab(3)
     lab.elect(1)
     for _ in range(5):
@@ -61,15 +59,14 @@ def test_readies_without_durable_parts_need_not_be_persisted() -> None:
     assert (ready.needs_sync, ready.must_wait) == (False, False)
 
 
-def test_an_acknowledgement_alone_takes_its_turn() -> None:
-    """A Ready that only acknowledges must wait for the writes before it."""
+def test_a_ready_with_only_an_acknowledgement_must_wait_for_earlier_writes() -> None:
     ready = Ready(1, [], [], [say(m.AppendAccepted, 2, 1, 2, 3)])
 
     assert (ready.needs_sync, ready.must_wait) == (False, True)
 
 
-def test_sequence_numbers_grow() -> None:
-    """Each Ready has its own number, so that reports can name it."""
+def test_ready_sequence_numbers_strictly_increase() -> None:
+    """``persisted`` identifies a Ready by its number."""
     lab = Lab(3)
     lab.elect(1)
 
@@ -79,7 +76,7 @@ def test_sequence_numbers_grow() -> None:
 
 
 def test_persisted_covers_every_earlier_ready() -> None:
-    """One report may cover a group commit."""
+    """One call can then report a whole group commit."""
     lab = Lab(1)
     lab.elect(1)
     lab.hold(1)
@@ -92,16 +89,15 @@ def test_persisted_covers_every_earlier_ready() -> None:
     assert lab[1].durable_index == lab[1].last_index
 
 
-def test_messages_to_others_are_refused() -> None:
-    """A misrouted message is a bug of the transport, not input."""
+def test_a_message_addressed_to_another_node_fails_an_assertion() -> None:
+    """A misrouted message is a bug in the transport, not invalid input."""
     lab = Lab(3)
 
     with pytest.raises(AssertionError, match="somebody else"):
         lab[1].step(say(m.TimeoutNow, 2, 3, 1))
 
 
-def test_statistics_are_complete_and_detached() -> None:
-    """What is read once does not change under the reader."""
+def test_statistics_returns_a_copy_with_role_commit_index_and_progress() -> None:
     lab = Lab(membership=voters(1, 2, learners=(3,)))
     lab.elect(1)
     lab.propose(1, b"a")
@@ -117,8 +113,7 @@ def test_statistics_are_complete_and_detached() -> None:
     ]
 
 
-def test_tracing_names_turning_points() -> None:
-    """A driver that asks for it hears of every change of role."""
+def test_the_trace_callback_is_called_for_each_change_of_role() -> None:
     lines: list[str] = []
     lab = Lab(1)
     peer = lab.peers[1]
@@ -131,8 +126,7 @@ def test_tracing_names_turning_points() -> None:
     assert lines == ["1 term 1 pre-candidate: pre-votes", "1 term 2 candidate: campaigns"]
 
 
-def test_what_is_applied_at_start_is_not_handed_out_again() -> None:
-    """A restart continues after the state machine's own index."""
+def test_entries_applied_before_a_restart_are_not_applied_again() -> None:
     lab = Lab(1)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -166,8 +160,8 @@ def _python_calls(lab: Lab, payloads: list[bytes]) -> int:
     return calls
 
 
-def test_a_batch_costs_the_same_however_long_it_is() -> None:
-    """Entries travel as runs: no Python code runs per entry, from proposal to apply."""
+def test_replicating_a_batch_takes_the_same_number_of_calls_for_1_or_500_entries() -> None:
+    """Entries are handled as slices, so no Python code runs per entry."""
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"first")

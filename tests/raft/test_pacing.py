@@ -1,4 +1,6 @@
-"""The window follows the link's rate, and neither distance nor a slow disk shrinks it."""
+"""The replication window adapts to the link's rate, and neither latency nor a slow disk
+shrinks it.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,9 @@ def settled_window(bytes_per_tick, round_trip, *, acknowledges=True):
 
 @pytest.mark.parametrize("acknowledges", [True, False], ids=["fast disk", "slow disk"])
 @pytest.mark.parametrize("bytes_per_tick", [10_000, 2_000_000])
-def test_a_window_is_answered_in_about_the_target_time(bytes_per_tick, acknowledges):
+def test_the_window_settles_at_a_size_that_is_answered_in_about_the_target_time(
+    bytes_per_tick, acknowledges
+):
     """Heartbeat responses measure the link as well as acknowledgements do."""
     window = settled_window(bytes_per_tick, 2, acknowledges=acknowledges)
 
@@ -36,8 +40,8 @@ def test_a_round_trip_above_the_target_does_not_limit_a_fast_link():
     assert settled_window(100_000, 2 * TARGET) >= 100_000 * TARGET
 
 
-def test_an_earlier_heartbeat_says_nothing_about_later_data():
-    """The data stays in transit until something that was sent after it is answered."""
+def test_the_response_to_an_earlier_heartbeat_leaves_later_data_in_flight():
+    """Data counts as in flight until it, or a message sent after it, is answered."""
     pacer = Pacer()
     pacer.sent(5, 3, 0, 100)
 

@@ -48,8 +48,7 @@ def test_5_1_a_stale_term_is_rejected(stale: m.Message) -> None:
     assert not lab.sent(m.VoteResponse)
 
 
-def test_5_1_a_stale_leader_is_told_the_term() -> None:
-    """§5.1: a leader of an older term learns of the newer one from the answer."""
+def test_5_1_a_stale_leader_steps_down_when_a_response_has_a_higher_term() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.start(2, term=7)
@@ -81,7 +80,7 @@ def test_5_2_a_leader_sends_heartbeats_to_all() -> None:
     assert sorted(beat.to for beat in lab.sent(m.Heartbeat)) == [2, 3]
 
 
-def test_5_2_silence_starts_an_election() -> None:
+def test_5_2_a_follower_starts_an_election_after_the_election_timeout() -> None:
     """§5.2: without a leader a follower enters a new term, votes for itself and asks the others."""
     lab = Lab(3, pre_vote=False)
 
@@ -135,8 +134,7 @@ def test_5_2_a_majority_wins(size: int, granted: int, refused: int, outcome: Rol
     assert lab[1].role is outcome
 
 
-def test_5_2_votes_are_counted_by_voter() -> None:
-    """§5.2: the same vote arriving twice is one vote."""
+def test_5_2_a_duplicated_vote_counts_once() -> None:
     lab = Lab(5, pre_vote=False)
     lab.tick(1, count=TIMEOUT)
 
@@ -146,8 +144,7 @@ def test_5_2_votes_are_counted_by_voter() -> None:
     assert lab[1].role is Role.CANDIDATE
 
 
-def test_5_2_votes_of_another_kind_or_term_do_not_count() -> None:
-    """§5.2: neither an answer from an older term nor a pre-vote is a vote."""
+def test_5_2_pre_votes_and_votes_of_an_older_term_do_not_count() -> None:
     lab = Lab(3, pre_vote=False)
     lab.tick(1, count=2 * TIMEOUT)
     assert lab[1].term == 3
@@ -159,7 +156,7 @@ def test_5_2_votes_of_another_kind_or_term_do_not_count() -> None:
 
 
 def test_thesis_9_6_an_answer_to_an_earlier_pre_vote_does_not_count() -> None:
-    """It waited behind a partition: the others have heard the leader since, and would refuse."""
+    """A partition may have delayed it, and its sender may have heard from the leader since."""
     lab = Lab(3)
     lab.elect(1)
     rounds = []
@@ -203,7 +200,7 @@ def test_5_2_a_vote_survives_a_restart() -> None:
     assert [(v.to, v.granted) for v in lab.sent(m.VoteResponse)] == [(2, True), (3, False)]
 
 
-def test_fig_2_votes_leave_only_once_durable() -> None:
+def test_fig_2_a_vote_is_sent_only_after_it_is_durable() -> None:
     """Fig. 2: term and vote are updated on stable storage before responding."""
     lab = Lab(3)
     lab.hold(1)
@@ -216,8 +213,7 @@ def test_fig_2_votes_leave_only_once_durable() -> None:
     assert [v.granted for v in lab.sent(m.VoteResponse)] == [True]
 
 
-def test_fig_2_a_candidate_asks_only_once_its_own_vote_is_durable() -> None:
-    """Fig. 2: a candidate's term and vote for itself are durable before it asks or counts."""
+def test_fig_2_a_candidate_counts_its_own_vote_only_after_it_is_durable() -> None:
     lab = Lab(1, pre_vote=False)
     lab.hold(1)
 
@@ -229,8 +225,7 @@ def test_fig_2_a_candidate_asks_only_once_its_own_vote_is_durable() -> None:
     assert lab[1].role is Role.LEADER
 
 
-def test_5_2_a_candidate_follows_the_leader_of_its_term() -> None:
-    """§5.2: a candidate that hears a leader of its own term recognizes it."""
+def test_5_2_a_candidate_becomes_a_follower_of_a_leader_in_the_same_term() -> None:
     lab = Lab(3, pre_vote=False)
     lab.tick(1, count=TIMEOUT)
 
@@ -277,8 +272,7 @@ def test_5_4_1_only_an_up_to_date_log_gets_the_vote(
     assert [v.granted for v in lab.sent(m.PreVoteResponse)] == [granted]
 
 
-def test_thesis_9_6_pre_vote_changes_nothing() -> None:
-    """Dissertation §9.6: asking and granting pre-votes leaves terms and votes alone."""
+def test_thesis_9_6_pre_votes_change_neither_terms_nor_votes() -> None:
     lab = Lab(3)
     lab.tick(1, count=TIMEOUT)
 
@@ -289,8 +283,7 @@ def test_thesis_9_6_pre_vote_changes_nothing() -> None:
         assert (peer.node.term, peer.storage.hard_state.vote) == (1, 0)
 
 
-def test_thesis_9_6_a_returning_server_disturbs_nobody() -> None:
-    """Dissertation §9.6: a server that was cut off raises no terms while away or on return."""
+def test_thesis_9_6_a_partitioned_server_rejoins_without_raising_the_term() -> None:
     lab = Lab(3)
     lab.elect(1)
     for _ in range(10):
@@ -307,8 +300,9 @@ def test_thesis_9_6_a_returning_server_disturbs_nobody() -> None:
 
 
 def test_thesis_4_2_3_a_server_with_a_live_leader_ignores_candidates() -> None:
-    """Dissertation §4.2.3: within the minimum election timeout of hearing a leader, a server
-    neither votes nor takes over the candidate's term."""
+    """Dissertation §4.2.3: within the minimum election timeout after a leader's message, a server
+    neither votes nor adopts the candidate's term.
+    """
     lab = Lab(3)
     lab.elect(1)
 
@@ -319,8 +313,8 @@ def test_thesis_4_2_3_a_server_with_a_live_leader_ignores_candidates() -> None:
     assert lab.network == []
 
 
-def test_thesis_4_2_3_an_election_the_leader_asked_for_is_exempt() -> None:
-    """Dissertation §4.2.3: the flag of a leadership transfer overrides stickiness."""
+def test_thesis_4_2_3_a_vote_for_a_leadership_transfer_is_granted_despite_a_leader() -> None:
+    """Dissertation §4.2.3: the request's transfer flag overrides leader stickiness."""
     lab = Lab(3)
     lab.elect(1)
 
@@ -330,7 +324,9 @@ def test_thesis_4_2_3_an_election_the_leader_asked_for_is_exempt() -> None:
 
 
 def test_thesis_6_2_a_leader_without_a_majority_steps_down() -> None:
-    """Dissertation §6.2: a leader that has not heard a majority for an election timeout leaves."""
+    """Dissertation §6.2: it steps down after an election timeout without responses from a
+    majority.
+    """
     lab = Lab(5)
     lab.elect(1)
     lab.tick(1, count=TIMEOUT)
@@ -344,9 +340,10 @@ def test_thesis_6_2_a_leader_without_a_majority_steps_down() -> None:
     assert lab[1].term == 2
 
 
-def test_whoever_sends_anything_is_active() -> None:
-    """Over a slow link a follower's answers wait behind its clients' writes. Those of another life
-    than the listed one do not count."""
+def test_mark_active_prevents_a_step_down_only_for_the_followers_listed_incarnation() -> None:
+    """Any traffic from a follower counts, because on a slow link its Raft responses queue behind
+    its clients' writes.
+    """
     lab = Lab(3)
     leader = lab.elect(1)
     for _ in range(3 * TIMEOUT):
@@ -372,8 +369,8 @@ def test_an_isolated_leader_reports_at_once_that_it_has_stepped_down() -> None:
     assert lab.peers[1].readies[-1].leadership == (leader.term, 0)
 
 
-def test_a_lost_link_voids_stickiness_once() -> None:
-    """The end of the leader's connection lets a follower help replace it, once per term."""
+def test_losing_the_link_to_the_leader_allows_granting_pre_votes_once_per_term() -> None:
+    """A follower otherwise ignores pre-votes while it has a leader (leader stickiness)."""
     lab = Lab(3)
     lab.elect(1)
     lab[3].link_lost(NodeId(1))
@@ -389,8 +386,7 @@ def test_a_lost_link_voids_stickiness_once() -> None:
     assert lab.sent(m.PreVoteResponse) == []
 
 
-def test_followers_of_a_lost_leader_campaign_in_order_of_rank() -> None:
-    """After the leader's connection ended, the voters left pre-vote one tick apart by rank."""
+def test_after_losing_the_leaders_link_voters_campaign_one_tick_apart_in_id_order() -> None:
     lab = Lab(5)
     lab.elect(2)
     for node in (1, 3, 4, 5):
@@ -417,7 +413,7 @@ def test_a_heartbeat_cancels_the_early_campaign_after_a_lost_link() -> None:
 
 
 def test_fast_failover_elects_within_a_few_ticks() -> None:
-    """A cluster whose leader's process died has another one long before any timeout."""
+    """The leader's closed connections trigger the election, long before any timeout."""
     lab = Lab(3)
     lab.elect(1)
     del lab.peers[1]
@@ -431,8 +427,8 @@ def test_fast_failover_elects_within_a_few_ticks() -> None:
     assert (lab[2].role, lab[3].leader) == (Role.LEADER, 2)
 
 
-def test_granting_a_pre_vote_defers_the_own_fast_campaign() -> None:
-    """Two followers that saw the leader's link break do not collide."""
+def test_granting_a_pre_vote_defers_the_early_campaign_after_a_lost_link() -> None:
+    """Otherwise two followers that both lost the link to the leader could split the vote."""
     lab = Lab(3)
     lab.elect(1)
     for node in (2, 3):
@@ -445,8 +441,8 @@ def test_granting_a_pre_vote_defers_the_own_fast_campaign() -> None:
     assert lab[3].role is Role.FOLLOWER
 
 
-def test_of_two_that_ask_at_once_one_campaigns() -> None:
-    """Both would win the pre-vote, and then split the votes."""
+def test_of_two_simultaneous_pre_candidates_the_one_with_the_higher_id_wins() -> None:
+    """Otherwise both would win the pre-vote, and then split the vote."""
     lab = Lab(3)
     lab.tick(2, count=TIMEOUT)
     lab.tick(3, count=TIMEOUT)
@@ -456,8 +452,10 @@ def test_of_two_that_ask_at_once_one_campaigns() -> None:
     assert (lab[3].role, lab[3].term, lab[2].leader) == (Role.LEADER, 2, 3)
 
 
-def test_who_is_a_term_behind_does_not_go_first() -> None:
-    """The other, which has reached the term that it asks for, must refuse it."""
+def test_a_pre_candidate_with_a_higher_id_has_no_priority_if_it_is_a_term_behind() -> None:
+    """Server 2 has already reached the term that server 3 asks for, and must refuse its
+    pre-vote.
+    """
     lab = Lab(3)
     lab.start(2, term=3)
     lab.start(3, term=2)
@@ -470,8 +468,10 @@ def test_who_is_a_term_behind_does_not_go_first() -> None:
     assert (lab[2].role, lab[3].leader) == (Role.LEADER, 2)
 
 
-def test_who_goes_first_asks_again_whoever_had_a_leader_when_asked() -> None:
-    """Otherwise each would wait for the other."""
+def test_a_pre_candidate_with_priority_repeats_its_request_to_a_later_pre_candidate() -> None:
+    """Server 2 still had a leader when server 3 first asked. Without the repeated request, each
+    would wait for the other.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.tick(3, count=TIMEOUT)
@@ -485,8 +485,10 @@ def test_who_goes_first_asks_again_whoever_had_a_leader_when_asked() -> None:
     assert (unanswered, lab[3].role, lab[2].leader) == (Role.PRE_CANDIDATE, Role.LEADER, 3)
 
 
-def test_a_pre_candidate_that_got_no_answer_helps_a_lower_one() -> None:
-    """It may be cut off from the others: who asks much later does not have to wait for it."""
+def test_a_pre_candidate_without_responses_grants_a_later_pre_vote_to_a_lower_id() -> None:
+    """It may be partitioned from the other voters, so a later candidate must not have to wait for
+    it.
+    """
     lab = Lab(3)
     lab.tick(3, count=TIMEOUT)
     lab.drop()
@@ -498,8 +500,8 @@ def test_a_pre_candidate_that_got_no_answer_helps_a_lower_one() -> None:
     assert (lab[2].role, lab[3].leader) == (Role.LEADER, 2)
 
 
-def test_granting_a_pre_vote_defers_the_own_campaign() -> None:
-    """A timeout a moment later would cost the other its votes."""
+def test_granting_a_pre_vote_delays_the_voters_election_timeout() -> None:
+    """If the voter campaigned a moment later, it would take votes from the first candidate."""
     lab = Lab(3)
     lab.tick(3, count=TIMEOUT - 1)
     lab.tick(2, count=TIMEOUT)
@@ -533,8 +535,8 @@ def test_votes_of_learners_do_not_count() -> None:
     assert lab[1].role is Role.CANDIDATE
 
 
-def test_a_wiped_disk_does_not_vote_for_its_past() -> None:
-    """A directory that is not the listed incarnation neither votes nor is counted."""
+def test_a_wiped_server_refuses_to_vote_and_its_vote_is_not_counted() -> None:
+    """Its incarnation differs from the one in the membership."""
     lab = Lab(3, pre_vote=False)
     lab.start(3, life=1)
     lab.tick(1, count=TIMEOUT)
@@ -546,8 +548,8 @@ def test_a_wiped_disk_does_not_vote_for_its_past() -> None:
     assert lab[1].role is Role.CANDIDATE
 
 
-def test_a_wiped_disk_does_not_campaign() -> None:
-    """A directory that is not the listed incarnation never starts an election."""
+def test_a_wiped_server_does_not_campaign() -> None:
+    """Its incarnation differs from the one in the membership."""
     lab = Lab(3)
     lab.start(3, life=1)
 
@@ -570,8 +572,8 @@ def test_6_joint_elections_need_both_majorities() -> None:
     assert (one_sided, lab[1].role) == (Role.CANDIDATE, Role.LEADER)
 
 
-def test_waking_after_a_stall_ends_leadership() -> None:
-    """A leader that did not run for longer than an election timeout does not trust itself."""
+def test_a_leader_steps_down_and_drops_pending_reads_after_a_stall() -> None:
+    """After a pause longer than the election timeout, another leader may have been elected."""
     lab = Lab(3)
     lab.elect(1)
     lab[1].read_index(7)
@@ -584,8 +586,9 @@ def test_waking_after_a_stall_ends_leadership() -> None:
 
 
 def test_learners_may_vote_if_asked() -> None:
-    """Dissertation §4.2.1: who does not know yet that it votes, votes, or a promotion could leave
-    the new voters without a majority."""
+    """Dissertation §4.2.1: the learner may not yet have received its promotion, and the new voters
+    could need its vote for a majority.
+    """
     lab = Lab(membership=voters(1, 2, learners=(3,)))
     assert lab.membership.find(NodeId(3)) == member(3, MemberRole.LEARNER)
 
@@ -596,8 +599,9 @@ def test_learners_may_vote_if_asked() -> None:
 
 @pytest.mark.parametrize("sync_ticks", [45, 90])
 def test_an_election_succeeds_although_a_needed_vote_takes_longer_than_the_timeout(sync_ticks):
-    """With a fixed timeout, each election was abandoned before the vote was durable. Afterwards,
-    the leader's failure is detected within the normal timeout."""
+    """With a fixed timeout, each election would be abandoned before the vote is durable. After the
+    election, a leader failure is again detected within the normal timeout.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.hold(3)
@@ -637,7 +641,7 @@ def test_a_leader_that_resigns_does_not_choose_a_slow_successor():
     assert lab[3].is_leader
 
 
-def test_a_leader_that_has_resigned_returns_soon_if_the_others_cannot_win():
+def test_a_leader_that_resigned_is_soon_re_elected_if_the_others_cannot_win():
     """Its successor has died, and the remaining voter lacks entries."""
     lab = Lab(3)
     lab.elect(1)

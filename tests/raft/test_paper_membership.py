@@ -58,8 +58,7 @@ def test_6_a_configuration_is_used_as_soon_as_it_is_appended() -> None:
     assert lab[2].membership.is_joint
 
 
-def test_6_a_truncated_configuration_is_taken_back() -> None:
-    """§6: if the entry is removed by a newer leader, the configuration before it is in force."""
+def test_6_truncating_a_configuration_entry_restores_the_previous_configuration() -> None:
     lab = Lab(3)
     grown(lab, 4)
     before = lab[1].membership
@@ -76,8 +75,8 @@ def test_6_a_truncated_configuration_is_taken_back() -> None:
     assert lab.peers[1].storage.membership == before
 
 
-def test_a_newcomer_is_settled_once_the_entry_that_lists_it_is_committed() -> None:
-    """Until then a change of leaders can make it unknown."""
+def test_is_settled_becomes_true_once_a_new_members_entry_is_committed() -> None:
+    """Until then, a new leader can truncate the entry that adds the member."""
     lab = Lab(3)
     lab.elect(1)
     lab.start(4, empty=True)
@@ -110,7 +109,7 @@ def test_6_joint_commits_need_both_majorities() -> None:
 
 
 def test_6_a_leader_outside_the_new_configuration_steps_down() -> None:
-    """§6: it leads until the new configuration is committed, without counting itself."""
+    """§6: a removed leader leads only until the new configuration is committed."""
     lab = Lab(3)
     lab.elect(1)
 
@@ -149,8 +148,8 @@ def test_thesis_4_2_2_a_removed_server_campaigns_until_its_removal_is_committed(
     assert lab[1].role is Role.FOLLOWER
 
 
-def test_a_leader_that_leaves_names_a_successor() -> None:
-    """Nobody has to wait for a timeout after the leader removed itself."""
+def test_a_leader_that_removes_itself_transfers_leadership() -> None:
+    """The cluster then does not have to wait for an election timeout."""
     lab = Lab(3)
     lab.elect(1)
 
@@ -175,7 +174,7 @@ def test_a_leader_outside_the_configuration_does_not_count_itself() -> None:
     assert lab[1].commit < final
 
 
-def test_6_new_servers_join_without_votes() -> None:
+def test_6_adding_a_new_server_directly_as_a_voter_is_refused() -> None:
     """§6: a new server first catches up as a non-voting member."""
     lab = Lab(3)
     lab.elect(1)
@@ -196,9 +195,10 @@ def test_thesis_4_2_1_a_learner_is_promoted_only_once_caught_up() -> None:
         lab.change(1, voters(1, 2, 3, 4))
 
 
-def test_a_learner_is_promoted_only_once_it_holds_the_entry_that_lists_it() -> None:
-    """However far behind a voter may be: before, it takes its id for its predecessor's, votes for
-    nobody, and one more loss leaves the cluster without a leader."""
+def test_a_learner_is_promoted_only_after_it_has_stored_the_entry_that_adds_it() -> None:
+    """This applies even within ``promotion_lag``. Without the entry, the server attributes its id
+    to an earlier incarnation and does not vote, so one more failure would leave no leader.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.start(4, empty=True)
@@ -213,7 +213,6 @@ def test_a_learner_is_promoted_only_once_it_holds_the_entry_that_lists_it() -> N
 
 
 def test_learners_do_not_count_towards_commit() -> None:
-    """A learner receives everything and decides nothing."""
     lab = Lab(3)
     grown(lab, 4, 5)
     before = lab[1].commit
@@ -225,8 +224,7 @@ def test_learners_do_not_count_towards_commit() -> None:
     assert lab[4].last_index == lab[1].last_index
 
 
-def test_one_change_at_a_time() -> None:
-    """§6: another change waits until the last one is through."""
+def test_a_membership_change_is_refused_while_another_is_in_progress() -> None:
     lab = Lab(3)
     grown(lab, 4)
     lab.change(1, voters(1, 2, 3, 4))
@@ -257,8 +255,9 @@ def test_no_change_before_an_entry_of_the_term_is_committed() -> None:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_configurations_that_make_no_sense_are_refused(wanted: Membership, reason: str) -> None:
-    """A refused change leaves no trace."""
+def test_an_invalid_configuration_is_refused_and_not_appended(
+    wanted: Membership, reason: str
+) -> None:
     lab = Lab(3)
     lab.elect(1)
     before = lab[1].last_index
@@ -278,8 +277,9 @@ def wait_out(lab: Lab, *without: int) -> None:
 
 @pytest.mark.parametrize("silent_ticks", [0, 30])
 def test_a_change_that_could_not_commit_is_refused(silent_ticks: int) -> None:
-    """Removing one of the two living voters of three would leave no majority, however recently
-    the third has answered."""
+    """With one of three voters down, removing a live one would leave no majority. It does not
+    matter how recently the dead voter responded.
+    """
     lab = Lab(3)
     lab.elect(1)
     wait_out(lab)
@@ -297,7 +297,9 @@ def test_a_change_that_could_not_commit_is_refused(silent_ticks: int) -> None:
 
 
 def test_a_refused_change_is_not_appended_when_the_voter_returns() -> None:
-    """The operator was told that nothing happened, and may ask again."""
+    """The operator has received a refusal, so the change must take effect only if
+    requested again.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.request(1, voters(1, 3))
@@ -322,8 +324,8 @@ def test_a_dead_voter_can_be_removed() -> None:
     assert lab[1].membership == voters(1, 2, 3, 4)
 
 
-def test_an_answer_to_a_heartbeat_from_before_the_request_does_not_count() -> None:
-    """The voter may have died while its answer was on the way."""
+def test_a_response_to_a_heartbeat_sent_before_a_change_request_does_not_confirm_it() -> None:
+    """The voter may have died while its response was in flight."""
     lab = Lab(3)
     lab.elect(1)
     lab.tick(1, count=5)
@@ -336,7 +338,7 @@ def test_an_answer_to_a_heartbeat_from_before_the_request_does_not_count() -> No
 
 
 def test_a_lost_heartbeat_only_delays_a_change() -> None:
-    """An answer to a later round confirms it too."""
+    """A response to a later heartbeat also confirms that the voter is alive."""
     lab = Lab(3)
     lab.elect(1)
     lab.request(1, voters(1, 3))
@@ -347,8 +349,10 @@ def test_a_lost_heartbeat_only_delays_a_change() -> None:
     assert lab[1].membership == voters(1, 3)
 
 
-def test_a_new_leader_does_not_take_a_silent_voter_for_alive() -> None:
-    """Its grace for members it has not heard of yet is no reason to rely on them."""
+def test_a_new_leader_refuses_a_change_that_needs_a_voter_that_has_never_responded() -> None:
+    """A new leader gives silent members a grace period, but that does not prove that they are
+    alive.
+    """
     lab = Lab(3)
     lab.elect(1, 3)
 
@@ -358,8 +362,8 @@ def test_a_new_leader_does_not_take_a_silent_voter_for_alive() -> None:
     assert change.refusal == "too_few_alive"
 
 
-def test_a_voter_whose_link_has_ended_is_not_taken_for_alive() -> None:
-    """Heard a moment ago, it may have lost its disk since; it counts again once it answers."""
+def test_a_change_waits_for_a_new_response_from_a_voter_whose_link_was_lost() -> None:
+    """The voter may have lost its disk since its last response."""
     lab = Lab(3)
     lab.elect(1)
     change = lab.request(1, voters(2, 3))
@@ -392,7 +396,7 @@ def test_a_joining_learner_that_has_just_died_is_not_promoted() -> None:
     assert lab[1].membership == voters(1, 2)
 
 
-def test_a_change_that_waits_for_answers_excludes_others_but_not_writes() -> None:
+def test_a_pending_change_blocks_other_changes_but_not_writes() -> None:
     """The second change would be based on a membership that is about to be replaced."""
     lab = Lab(3)
     lab.elect(1)
@@ -407,8 +411,8 @@ def test_a_change_that_waits_for_answers_excludes_others_but_not_writes() -> Non
     assert lab[1].commit == index
 
 
-def test_a_change_ends_with_the_leadership() -> None:
-    """It is not appended if the same server leads again."""
+def test_a_pending_change_is_refused_when_the_leader_steps_down() -> None:
+    """It is not appended even if the same server is re-elected."""
     lab = Lab(3)
     lab.elect(1)
     change = lab.request(1, voters(1, 3))
@@ -422,7 +426,7 @@ def test_a_change_ends_with_the_leadership() -> None:
     assert lab[1].membership == voters(1, 2, 3)
 
 
-def test_a_transfer_cancels_a_change_that_waits_for_answers() -> None:
+def test_a_leadership_transfer_cancels_a_pending_change() -> None:
     """Nothing may be appended while the successor catches up."""
     lab = Lab(3)
     lab.elect(1)
@@ -435,8 +439,7 @@ def test_a_transfer_cancels_a_change_that_waits_for_answers() -> None:
     assert (lab[2].role, lab[2].membership) == (Role.LEADER, voters(1, 2, 3))
 
 
-def test_followers_do_not_change_the_configuration() -> None:
-    """Only the leader proposes configurations."""
+def test_a_follower_refuses_a_membership_change() -> None:
     lab = Lab(3)
     lab.elect(1)
 
@@ -445,7 +448,7 @@ def test_followers_do_not_change_the_configuration() -> None:
 
 
 def test_a_new_leader_finishes_a_change() -> None:
-    """§6: a joint configuration inherited from the old leader is left by the new one."""
+    """§6: a new leader that inherits a joint configuration moves on to the new configuration."""
     lab = Lab(3)
     grown(lab, 4)
     lab.change(1, voters(2, 3, 4))
@@ -473,9 +476,10 @@ def test_an_uncommitted_configuration_survives_a_restart() -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_a_configuration_recovered_at_restart_can_be_taken_back(compacted: bool) -> None:
-    """After a crash, the configuration before an uncommitted one is found in the log or, if its
-    entry was compacted, in the snapshot's metadata."""
+def test_an_uncommitted_configuration_can_be_rolled_back_after_a_restart(compacted: bool) -> None:
+    """The previous configuration is found in the log or, after compaction, in the snapshot's
+    metadata.
+    """
     lab = Lab(3)
     grown(lab, 4)
     before = lab[1].membership
@@ -494,8 +498,9 @@ def test_a_configuration_recovered_at_restart_can_be_taken_back(compacted: bool)
 
 
 def test_a_wiped_member_is_replaced_by_one_change() -> None:
-    """Its new incarnation joins as a learner under the old id, catches up, and is promoted by the
-    leader; the old incarnation never agrees to anything again."""
+    """The new incarnation joins as a learner under the old id, and the leader promotes it once it
+    has caught up.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -513,8 +518,8 @@ def test_a_wiped_member_is_replaced_by_one_change() -> None:
     assert lab.peers[3].applied == [b"a"]
 
 
-def test_the_replacement_does_not_speak_for_the_wiped_disk() -> None:
-    """While joint, the lost voter counts in the old total: its id's new holder is not counted."""
+def test_a_wiped_members_replacement_does_not_count_towards_the_old_majority() -> None:
+    """In the joint configuration, the old voters still include the lost incarnation of that id."""
     lab = Lab(3)
     lab.elect(1)
     lab.start(3, empty=True, life=1)
@@ -530,8 +535,7 @@ def test_the_replacement_does_not_speak_for_the_wiped_disk() -> None:
     assert lab[1].commit < joint
 
 
-def test_acknowledgements_of_a_wiped_disk_do_not_count() -> None:
-    """An answer from another incarnation than the listed one is nobody's."""
+def test_an_acknowledgement_from_an_unlisted_incarnation_does_not_count() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.start(3, empty=True, life=1)
@@ -560,7 +564,6 @@ def test_removed_servers_do_not_disturb_the_cluster() -> None:
 
 
 def test_a_demoted_voter_keeps_receiving_the_log() -> None:
-    """A voter may become a learner again."""
     lab = Lab(3)
     lab.elect(1)
 
@@ -586,8 +589,8 @@ def test_addresses_change_without_a_joint_configuration() -> None:
     assert lab[3].membership.find(NodeId(2)) == moved
 
 
-def test_bootstrap_is_the_same_everywhere() -> None:
-    """Every founder starts with the same entry in the same term, so it counts as committed."""
+def test_bootstrap_yields_one_membership_entry_at_index_1_in_term_1() -> None:
+    """Every initial member starts with this same entry, so it counts as committed."""
     hard_state, entries = bootstrap_entries(voters(1, 2, 3))
 
     assert (hard_state.term, hard_state.vote) == (1, 0)
@@ -595,8 +598,8 @@ def test_bootstrap_is_the_same_everywhere() -> None:
     assert Membership.decode(entries.payloads[0]) == voters(1, 2, 3)
 
 
-def test_a_voter_promoted_without_knowing_it_elects_the_new_configuration() -> None:
-    """§6: servers use the candidate's newer configuration by voting, whatever their own says."""
+def test_a_server_that_lacks_its_promotion_entry_still_votes() -> None:
+    """§6: a server votes regardless of its configuration, because the candidate's may be newer."""
     lab = Lab(3)
     grown(lab, 4)
     lab.change(1, voters(1, 2, 3, 4))
@@ -608,8 +611,10 @@ def test_a_voter_promoted_without_knowing_it_elects_the_new_configuration() -> N
     assert lab[2].role is Role.LEADER
 
 
-def test_a_learner_does_not_report_a_silent_leader():
-    """It never campaigns, so its has_leader metric stayed 1 in a cluster without a quorum."""
+def test_a_learner_clears_live_leader_after_an_election_timeout_without_messages():
+    """A learner never campaigns, so its has_leader metric would otherwise stay 1 without
+    a quorum.
+    """
     lab = Lab(3)
     grown(lab, 4)
     assert lab[4].live_leader == 1

@@ -42,8 +42,7 @@ def test_6_4_a_read_waits_for_an_entry_of_the_term() -> None:
     assert lab.peers[1].reads == {7: 3}
 
 
-def test_6_4_a_read_gets_the_commit_index_of_its_arrival() -> None:
-    """§6.4 step 2: the read index is at least every commit from before the read."""
+def test_6_4_the_read_index_covers_every_earlier_commit() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -55,9 +54,10 @@ def test_6_4_a_read_gets_the_commit_index_of_its_arrival() -> None:
     assert lab.peers[1].reads == {7: 3}
 
 
-def test_a_round_started_before_the_read_does_not_confirm_it() -> None:
-    """Only answers to a round that began after the read arrived count: an older one proves nothing
-    about the time in between."""
+def test_a_heartbeat_round_started_before_a_read_does_not_confirm_it() -> None:
+    """An earlier round does not prove that the server was still the leader when the read
+    arrived.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.read(1, 7)
@@ -72,8 +72,7 @@ def test_a_round_started_before_the_read_does_not_confirm_it() -> None:
     assert set(lab.peers[1].reads) == {7}
 
 
-def test_answers_to_a_later_round_confirm_earlier_reads() -> None:
-    """A majority in a later round vouches for the time of every earlier one."""
+def test_responses_to_a_later_heartbeat_round_confirm_earlier_reads() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.read(1, 7)
@@ -115,8 +114,7 @@ def test_6_4_reads_share_a_round() -> None:
     assert len(lab.peers[1].reads) == 50
 
 
-def test_6_4_answers_of_learners_do_not_count() -> None:
-    """§6.4: a majority of voters, not of members."""
+def test_6_4_responses_from_learners_do_not_confirm_a_read() -> None:
     lab = Lab(membership=voters(1, 2, 3, learners=(4, 5)))
     lab.elect(1)
 
@@ -126,7 +124,7 @@ def test_6_4_answers_of_learners_do_not_count() -> None:
     assert lab.peers[1].reads == {}
 
 
-def test_6_4_a_deposed_leader_answers_nothing() -> None:
+def test_6_4_a_deposed_leader_drops_reads() -> None:
     """§6.4: a leader that was replaced without knowing cannot collect a majority."""
     lab = Lab(3)
     lab.elect(1)
@@ -141,8 +139,8 @@ def test_6_4_a_deposed_leader_answers_nothing() -> None:
     assert lab.peers[1].dropped == [7]
 
 
-def test_6_4_a_follower_asks_the_leader() -> None:
-    """§6.4: a follower obtains a read index from the leader and serves the read itself."""
+def test_6_4_a_follower_requests_a_read_index_from_the_leader() -> None:
+    """One request serves several reads."""
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -182,8 +180,10 @@ def test_leader_and_follower_confirm_a_read_if_they_are_a_majority():
         pytest.param(voters(1, 2, 3), 3, {"term": 3}, id="later term"),
     ],
 )
-def test_other_requests_do_not_confirm_a_read(membership, sender, changes):
-    """A majority that excludes both servers could have elected another leader."""
+def test_a_read_request_alone_confirms_nothing_without_a_majority_in_the_same_term(
+    membership, sender, changes
+):
+    """A majority without the leader and the sender could have elected another leader."""
     lab = Lab(membership=membership)
     lab.elect(1)
     request = replace(say(m.ReadRequest, sender, 1, 2, 5), **changes)
@@ -202,8 +202,7 @@ def test_a_forwarded_read_waits_for_an_entry_of_the_term():
     assert _answers_without_a_round(lab, say(m.ReadRequest, 2, 1, 3, 5)) == []
 
 
-def test_a_follower_repeats_a_lost_request() -> None:
-    """One repeated request serves all the reads whose requests were lost."""
+def test_a_follower_retries_lost_read_requests_with_a_single_request() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.read(3, 7)
@@ -219,9 +218,10 @@ def test_a_follower_repeats_a_lost_request() -> None:
     assert set(lab.peers[3].reads) == {7, 8}
 
 
-def test_a_late_answer_serves_only_the_reads_before_its_request() -> None:
-    """It counts although the request was repeated. Otherwise a follower whose round trip exceeds
-    the heartbeat interval could never serve a read."""
+def test_a_late_read_response_serves_only_the_reads_made_before_its_request() -> None:
+    """The response is used even though the request was retried. Otherwise a follower whose round
+    trip exceeds the heartbeat interval could never serve a read.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.read(3, 7)
@@ -235,8 +235,7 @@ def test_a_late_answer_serves_only_the_reads_before_its_request() -> None:
     assert set(lab.peers[3].reads) == {7}
 
 
-def test_a_follower_gives_up_in_the_end() -> None:
-    """A read that the leader does not answer within an election timeout is dropped."""
+def test_a_follower_drops_a_read_that_is_unanswered_for_an_election_timeout() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.read(3, 7)
@@ -249,8 +248,7 @@ def test_a_follower_gives_up_in_the_end() -> None:
     assert lab.peers[3].dropped == [7]
 
 
-def test_contexts_of_two_lives_differ() -> None:
-    """An answer meant for a process before its restart is not taken for one to the new."""
+def test_a_response_to_a_read_request_from_before_a_restart_is_ignored() -> None:
     draws = iter(range(0, 10_000, 100))
     lab = Lab(3, jitter=lambda _node, bound: next(draws) if bound > 100 else 0)
     lab.elect(1)
@@ -268,14 +266,12 @@ def test_contexts_of_two_lives_differ() -> None:
 
 
 def test_without_a_leader_a_read_is_refused() -> None:
-    """A node that knows no leader says so at once."""
     lab = Lab(3)
 
     assert lab.read(1, 7) is False
 
 
 def test_a_non_leader_refuses_forwarded_reads() -> None:
-    """A request that reaches a former leader is refused, and the read dropped."""
     lab = Lab(3)
 
     lab.feed(say(m.ReadRequest, 3, 1, 1, 5))
@@ -293,8 +289,7 @@ def test_a_single_voter_reads_at_once() -> None:
     assert lab.peers[1].reads == {7: 2}
 
 
-def test_reads_are_dropped_when_the_leader_changes() -> None:
-    """What was asked of the old leader is not answered by the new one."""
+def test_pending_reads_are_dropped_when_the_leader_changes() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.read(3, 7)

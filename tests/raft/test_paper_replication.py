@@ -31,8 +31,7 @@ def test_8_a_new_leader_opens_its_term_with_an_empty_entry() -> None:
     assert lab[1].commit == 2
 
 
-def test_5_3_a_proposal_goes_to_all_in_one_message_each() -> None:
-    """§5.3: the leader appends a command and issues AppendEntries in parallel; a batch is one."""
+def test_5_3_a_batch_of_proposals_is_sent_to_each_follower_in_one_message() -> None:
     lab = Lab(3)
     lab.elect(1)
 
@@ -47,7 +46,9 @@ def test_5_3_a_proposal_goes_to_all_in_one_message_each() -> None:
 
 
 def test_thesis_10_2_1_the_leader_writes_in_parallel() -> None:
-    """Dissertation §10.2.1: entries leave for the followers while the leader's disk writes."""
+    """Dissertation §10.2.1: the leader sends entries to its followers while it writes
+    them to disk.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.hold(1)
@@ -77,7 +78,7 @@ def test_5_3_committed_once_a_majority_has_it() -> None:
 
 
 def test_the_leader_counts_itself_only_once_durable() -> None:
-    """Dissertation §10.2.1: the leader's own copy counts when its own disk has it."""
+    """Dissertation §10.2.1: the leader's copy counts towards a majority only once it is on disk."""
     lab = Lab(3)
     lab.elect(1)
     lab.hold(1)
@@ -104,7 +105,7 @@ def test_thesis_10_2_1_a_majority_of_followers_commits_without_the_leaders_disk(
     assert lab.peers[1].applied == [b"a"]
 
 
-def test_fig_2_acknowledgements_leave_only_once_durable() -> None:
+def test_fig_2_entries_are_acknowledged_only_after_they_are_durable() -> None:
     """Fig. 2: the log is updated on stable storage before responding."""
     lab = Lab(3)
     lab.hold(2)
@@ -117,8 +118,7 @@ def test_fig_2_acknowledgements_leave_only_once_durable() -> None:
     assert [message.match for message in lab.sent(m.AppendAccepted)] == [2]
 
 
-def test_an_acknowledgement_waits_for_the_writes_before_it() -> None:
-    """What a repeated message acknowledges may still be under way from the first one."""
+def test_a_repeated_append_is_acknowledged_only_after_the_first_is_durable() -> None:
     lab = Lab(3)
     lab.hold(2)
     lab.feed(append(1, 2, 1, 1, 1, 1, 1))
@@ -189,7 +189,7 @@ def test_5_3_back_off_skips_whole_terms() -> None:
 
 
 def test_5_3_a_delayed_message_does_not_truncate() -> None:
-    """§5.3: entries are only removed if they conflict; an old message with fewer removes none."""
+    """§5.3: only conflicting entries are removed, so an old, shorter AppendEntries removes none."""
     lab = Lab(3)
     lab.feed(append(1, 2, 1, 1, 1, 1, 1, 1, 1))
 
@@ -208,8 +208,7 @@ def test_5_3_a_conflict_removes_everything_after_it() -> None:
     assert lab.peers[2].terms == [1, 2, 3]
 
 
-def test_5_3_a_conflict_inside_a_slice_keeps_what_agrees() -> None:
-    """§5.3: of a run that overlaps, only what differs or is new is written."""
+def test_5_3_an_overlapping_append_writes_only_the_new_entries() -> None:
     lab = Lab(3)
     lab.start(2, term=3, log=log_of(2, 2, 1 + 1, 2))
     lab.peers[2].readies.clear()
@@ -223,7 +222,7 @@ def test_5_3_a_conflict_inside_a_slice_keeps_what_agrees() -> None:
 @pytest.mark.parametrize(
     ("commit", "entries", "expected"), [(3, 2, 3), (9, 2, 3), (2, 2, 2), (9, 0, 1), (1, 0, 1)]
 )
-def test_5_3_a_follower_commits_only_what_was_verified(
+def test_5_3_a_follower_commits_only_up_to_the_last_entry_of_the_message(
     commit: int, entries: int, expected: int
 ) -> None:
     """Fig. 2: min(leaderCommit, index of the last *new* entry), though the log is longer."""
@@ -239,11 +238,12 @@ def test_5_3_a_follower_commits_only_what_was_verified(
     ("previous", "previous_term", "entries"),
     [(4, 2, ()), (4, 2, (3,)), (3, 2, ()), (2, 1, (3,) * 4)],
 )
-def test_5_4_a_leader_without_a_committed_entry_is_not_followed(
+def test_5_4_a_leader_that_lacks_a_committed_entry_causes_forgotten_entry_error(
     previous: int, previous_term: int, entries: tuple[int, ...]
 ) -> None:
-    """§5.4: no leader lacks one, unless members have lost what was durable. Whoever knows it says
-    so, wherever the leader begins to look for what the two have in common."""
+    """§5.4: a leader has every committed entry, unless servers have lost durable data. The follower
+    must detect this wherever the leader starts to look for a matching entry.
+    """
     lab = Lab(3)
     lab.feed(append(1, 2, 1, 1, 1, 4, 1, 1, 1))
     assert lab[2].commit == 4
@@ -254,8 +254,7 @@ def test_5_4_a_leader_without_a_committed_entry_is_not_followed(
         lab.feed(append(3, 2, 3, previous, previous_term, 4, *entries))
 
 
-def test_heartbeats_commit_only_what_the_follower_holds() -> None:
-    """A heartbeat vouches for an (index, term): a follower with another entry there ignores it."""
+def test_a_heartbeat_commits_only_if_the_follower_has_that_index_and_term() -> None:
     lab = Lab(3)
     lab.start(2, term=3, log=log_of(2, 2))
 
@@ -288,8 +287,9 @@ def test_fig_8_older_entries_are_not_committed_by_counting() -> None:
 
 
 def test_5_5_requests_are_idempotent() -> None:
-    """§5.5: a repeated AppendEntries changes nothing and is acknowledged again, at least as far
-    as it is committed."""
+    """§5.5: a repeated AppendEntries changes nothing, and is acknowledged up to at least the commit
+    index.
+    """
     lab = Lab(3)
     message = append(1, 2, 1, 1, 1, 2, 1, 1)
 
@@ -328,8 +328,7 @@ def test_thesis_10_2_1_replication_is_pipelined() -> None:
     assert [message.prev_index for message in to_2] == [2, 3, 4]
 
 
-def test_the_window_bounds_what_is_in_flight() -> None:
-    """No more than ``max_inflight`` AppendEntries wait for an answer of one follower."""
+def test_max_inflight_limits_the_unacknowledged_appends_per_follower() -> None:
     lab = Lab(3, max_inflight=2)
     lab.elect(1)
 
@@ -342,8 +341,8 @@ def test_the_window_bounds_what_is_in_flight() -> None:
     assert lab.peers[2].applied == [b"a", b"b", b"c", b"d"]
 
 
-def test_the_window_bounds_bytes_in_flight() -> None:
-    """No more than ``max_inflight_bytes``, give or take a message, wait for one follower."""
+def test_max_inflight_bytes_limits_the_unacknowledged_bytes_per_follower() -> None:
+    """The limit can be exceeded by one message."""
     lab = Lab(3, max_inflight_bytes=1_000)
     lab.elect(1)
 
@@ -353,8 +352,8 @@ def test_the_window_bounds_bytes_in_flight() -> None:
     assert len(lab.sent(m.AppendEntries, to=2)) == 2
 
 
-def test_a_window_full_of_lost_messages_recovers() -> None:
-    """A heartbeat's answer makes the leader ask where a silent follower stands."""
+def test_replication_resumes_after_all_in_flight_appends_are_lost() -> None:
+    """A heartbeat response makes the leader probe the follower's log position."""
     lab = Lab(3, max_inflight=1)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -368,7 +367,7 @@ def test_a_window_full_of_lost_messages_recovers() -> None:
 
 
 def test_large_batches_are_limited_in_size() -> None:
-    """One AppendEntries carries at most ``max_slice_bytes``, but always an entry."""
+    """An AppendEntries carries at most ``max_slice_bytes``, but always at least one entry."""
     lab = Lab(3, max_slice_bytes=100)
     lab.elect(1)
 
@@ -380,8 +379,7 @@ def test_large_batches_are_limited_in_size() -> None:
     assert sizes == [[60], [60], [500]]
 
 
-def test_small_batches_travel_together_to_a_slow_follower() -> None:
-    """What piled up while the window was full goes out as one run."""
+def test_entries_queued_while_the_window_is_full_are_sent_in_one_message() -> None:
     lab = Lab(3, max_inflight=1)
     lab.elect(1)
     for payload in (b"a", b"b", b"c", b"d"):
@@ -394,8 +392,7 @@ def test_small_batches_travel_together_to_a_slow_follower() -> None:
     assert slices == [[b"b", b"c", b"d"]]
 
 
-def test_proposals_are_refused_while_too_much_is_uncommitted() -> None:
-    """The leader's uncommitted entries are bounded; room returns as they commit."""
+def test_proposals_are_refused_while_max_uncommitted_bytes_is_exceeded() -> None:
     lab = Lab(3, max_uncommitted_bytes=1_000)
     lab.elect(1)
     lab.propose(1, b"x" * 2_000)
@@ -415,9 +412,8 @@ def test_followers_refuse_proposals() -> None:
     assert lab[2].propose([b"a"]) is None
 
 
-def test_an_overtaken_write_is_void() -> None:
-    """The same entry may come back after a truncation, but only with a later write: until that one
-    is durable it is not, even if an earlier write held it (the ABA problem)."""
+def test_a_truncated_and_reappended_entry_is_durable_only_after_its_latest_write() -> None:
+    """The earlier write of the same entry must not count (the ABA problem)."""
     lab = Lab(3)
     lab.hold(3)
     lab.feed(append(1, 3, 2, 1, 1, 1, 2, 2))
@@ -433,8 +429,7 @@ def test_an_overtaken_write_is_void() -> None:
     assert lab.peers[3].terms == [1, 2, 2]
 
 
-def test_acknowledgements_of_truncated_entries_do_not_leave() -> None:
-    """An entry truncated before it was handed to the disk was never stored."""
+def test_entries_truncated_before_being_written_are_not_acknowledged() -> None:
     lab = Lab(3)
     lab[3].step(append(1, 3, 2, 1, 1, 1, 2, 2, 2))
     lab[3].step(append(2, 3, 3, 1, 1, 1, 3))
@@ -444,8 +439,8 @@ def test_acknowledgements_of_truncated_entries_do_not_leave() -> None:
     assert [(a.to, a.match) for a in lab.sent(m.AppendAccepted)] == [(2, 2)]
 
 
-def test_a_follower_behind_its_commit_index_says_so() -> None:
-    """A position below the commit index, perhaps compacted here, is no conflict."""
+def test_an_append_below_the_commit_index_is_acknowledged_with_the_commit_index() -> None:
+    """The follower may have compacted those entries, which must not count as a conflict."""
     lab = Lab(3)
     lab.feed(append(1, 2, 1, 1, 1, 4, 1, 1, 1))
     lab.compact(2, 3)
@@ -458,7 +453,9 @@ def test_a_follower_behind_its_commit_index_says_so() -> None:
 
 
 def test_delayed_rejections_are_ignored() -> None:
-    """An answer to an earlier probe must not move the position back below what is known."""
+    """The rejection of an earlier probe must not move the follower's progress below its match
+    index.
+    """
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -470,8 +467,7 @@ def test_delayed_rejections_are_ignored() -> None:
     assert (progress.match, progress.state) == (3, "replicate")
 
 
-def test_match_never_goes_back() -> None:
-    """Acknowledgements that arrive out of order do not lower what is known."""
+def test_out_of_order_acknowledgements_do_not_lower_the_match_index() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -499,7 +495,7 @@ def test_an_unreachable_follower_is_probed() -> None:
 
 
 def test_a_leader_with_a_stuck_disk_steps_down() -> None:
-    """A sick leader leaves: its own disk stands still for 2 s though the others commit."""
+    """The leader's disk hangs for 2 seconds, while the followers can still commit."""
     lab = Lab(3)
     lab.elect(1)
     lab.hold(1)
@@ -516,11 +512,12 @@ def test_a_leader_with_a_stuck_disk_steps_down() -> None:
 @pytest.mark.parametrize(
     ("stuck", "is_indispensable", "stays"), [(3, False, False), (3, True, True), (1, True, False)]
 )
-def test_a_stuck_leader_stays_only_if_it_is_indispensable_and_its_disk_works(
+def test_a_leader_that_cannot_commit_stays_only_if_indispensable_with_a_working_disk(
     stuck: int, is_indispensable: bool, stays: bool
 ) -> None:
-    """The leader reaches only 2 and 3, and one of the three disks hangs. That 3 keeps sending, as
-    when its clients forward large writes, excuses nothing."""
+    """The leader reaches only servers 2 and 3, and one of the three disks hangs. Continuing traffic
+    from server 3, such as forwarded large writes, must not prevent it from stepping down.
+    """
     lab = Lab(5)
     lab.elect(1)
     lab[1].set_indispensable(is_indispensable=is_indispensable)
@@ -536,7 +533,7 @@ def test_a_stuck_leader_stays_only_if_it_is_indispensable_and_its_disk_works(
 
 
 def test_a_node_with_a_stuck_disk_does_not_campaign() -> None:
-    """A node that could not make its vote durable leaves elections to others."""
+    """It could not make its vote durable."""
     lab = Lab(3)
     lab.hold(2)
     lab.feed(append(1, 2, 1, 1, 1, 1, 1))
@@ -551,8 +548,7 @@ def test_a_node_with_a_stuck_disk_does_not_campaign() -> None:
     assert lab[2].role is Role.FOLLOWER
 
 
-def test_applied_is_never_beyond_durable() -> None:
-    """A follower told of a commit it has not yet made durable waits with applying it."""
+def test_a_follower_applies_a_committed_entry_only_after_it_is_durable_locally() -> None:
     lab = Lab(3)
     lab.hold(2)
     lab.feed(append(1, 2, 1, 1, 1, 2, 1))
@@ -563,8 +559,8 @@ def test_applied_is_never_beyond_durable() -> None:
     assert (before, lab.peers[2].applied) == ([], [b"2@1"])
 
 
-def test_terms_of_entries_survive_as_they_were_made() -> None:
-    """§5.3: an entry keeps the term in which it was created, whoever replicates it."""
+def test_replicated_entries_keep_their_original_terms() -> None:
+    """§5.3: an entry keeps the term in which it was created, whichever leader replicates it."""
     lab = Lab(3)
     lab.start(1, term=3, log=log_of(2, 3))
 

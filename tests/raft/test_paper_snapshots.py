@@ -15,7 +15,7 @@ DATA = b"0123456789"
 
 
 def behind(length: int = len(DATA), **config: Any) -> tuple[Lab, SnapshotMeta]:
-    """Node 1 leads and has compacted what node 3 lacks; nothing is under way."""
+    """Node 1 leads and has compacted entries that node 3 lacks. No message is in flight."""
     lab = Lab(3, **config)
     lab.elect(1)
     for payload in (b"a", b"b", b"c"):
@@ -39,7 +39,7 @@ def offer(lab: Lab) -> m.InstallSnapshot:
 
 
 def fill(message: m.InstallSnapshot) -> m.InstallSnapshot:
-    """The driver's part: the bytes of the file."""
+    """Add the file's bytes to the message, as the server does."""
     message.data = DATA[message.offset : message.offset + message.size]
     return message
 
@@ -82,8 +82,7 @@ def test_7_a_follower_far_behind_gets_a_snapshot() -> None:
     assert lab[1].statistics().progress[1].state == "replicate"
 
 
-def test_7_a_snapshot_travels_in_chunks() -> None:
-    """§7: chunks in order of offset, the last one marked as done."""
+def test_7_a_snapshot_is_sent_in_chunks_in_offset_order() -> None:
     lab, _ = behind(snapshot_chunk_bytes=4)
 
     offer(lab)
@@ -108,8 +107,8 @@ def chunks_over(length: int, round_trip: int, bytes_per_tick: int) -> list[int]:
     return sizes
 
 
-def test_a_long_fast_link_carries_a_snapshot_in_few_round_trips() -> None:
-    """Each MiB took a round trip, however fast the link was."""
+def test_a_fast_link_with_high_latency_carries_a_snapshot_in_few_round_trips() -> None:
+    """With fixed chunks, each MiB would take a round trip, however fast the link is."""
     sizes = chunks_over(60 * MIB, round_trip=7, bytes_per_tick=2 * MIB)
 
     assert len(sizes) < 25
@@ -119,8 +118,10 @@ def test_a_long_fast_link_carries_a_snapshot_in_few_round_trips() -> None:
 @pytest.mark.parametrize(
     ("round_trip", "bytes_per_tick"), [(1, 20 * MIB), (7, 50_000)], ids=["short", "narrow"]
 )
-def test_other_links_get_small_chunks(round_trip: int, bytes_per_tick: int) -> None:
-    """Large ones would take more memory, and delay the heartbeats on a narrow link."""
+def test_chunks_stay_small_on_links_with_low_latency_or_low_bandwidth(
+    round_trip: int, bytes_per_tick: int
+) -> None:
+    """Large chunks would use more memory, and delay heartbeats on a slow link."""
     assert max(chunks_over(20 * MIB, round_trip, bytes_per_tick)) <= MIB
 
 
@@ -133,8 +134,8 @@ def test_a_transfer_resumes_where_it_stopped() -> None:
     assert transfer(lab, have=DATA[:6]) == [(0, 0), (6, 4)]
 
 
-def test_a_window_full_of_lost_messages_that_were_compacted_ends() -> None:
-    """No question about the last of them can be put any more: the snapshot is needed anyway."""
+def test_a_snapshot_is_sent_if_the_window_is_full_of_lost_and_compacted_entries() -> None:
+    """The leader can no longer probe for the last of those entries."""
     lab, meta = behind(max_inflight=1)
 
     assert offer(lab).meta == meta
@@ -143,8 +144,10 @@ def test_a_window_full_of_lost_messages_that_were_compacted_ends() -> None:
     assert lab[3].statistics().first == meta.index + 1
 
 
-def test_a_lost_chunk_is_asked_for_again() -> None:
-    """If the follower answers later heartbeats but not the chunk, the leader asks how far it is."""
+def test_the_leader_queries_the_followers_offset_after_a_lost_chunk() -> None:
+    """The query is an empty chunk. It is sent if the follower answers later heartbeats but not the
+    chunk.
+    """
     lab, _ = behind(snapshot_retry_ticks=25)
     offer(lab)
     lab.drop()
@@ -171,8 +174,8 @@ def test_a_transfer_that_has_stored_nothing_switches_to_a_newer_snapshot() -> No
     assert {message.meta for message in lab.sent(m.InstallSnapshot)} == {newer}
 
 
-def test_a_question_does_not_replace_the_chunk_before_it() -> None:
-    """Both may arrive in one read. The chunk used to be lost, on a slow link every time."""
+def test_an_offset_query_does_not_discard_the_chunk_received_just_before_it() -> None:
+    """The query is an empty chunk. On a slow link, both regularly arrive in one read."""
     lab, meta = behind()
     lab[3].step(say(m.InstallSnapshot, 1, 3, lab[1].term, meta, 0, 4, DATA[:4]))
     lab.feed(say(m.InstallSnapshot, 1, 3, lab[1].term, meta, 0, 0, b""))
@@ -180,9 +183,10 @@ def test_a_question_does_not_replace_the_chunk_before_it() -> None:
     assert [chunk.data for chunk in lab.peers[3].chunks] == [DATA[:4]]
 
 
-def test_a_piece_on_its_way_is_not_sent_again() -> None:
-    """A slow link carries it for longer than the leader waits before it asks how far the follower
-    is; the answer to that names the same piece."""
+def test_repeated_progress_for_the_same_offset_does_not_resend_a_chunk() -> None:
+    """On a slow link, the leader queries the offset while a chunk is in flight, so it gets the same
+    offset twice.
+    """
     lab, meta = behind(snapshot_chunk_bytes=4)
     offer(lab)
     lab.drop()
@@ -198,7 +202,7 @@ def test_a_piece_on_its_way_is_not_sent_again() -> None:
 
 
 def refuse(lab: Lab, meta: SnapshotMeta) -> None:
-    """Node 3 gets the file and cannot use it; the leader hears of that."""
+    """Node 3 receives the file, rejects it, and reports that to the leader."""
     offer(lab)
     lab.deliver()
     lab[3].chunk_failed(meta.checksum)
@@ -206,8 +210,8 @@ def refuse(lab: Lab, meta: SnapshotMeta) -> None:
     lab.deliver()
 
 
-def test_a_failed_file_is_sent_from_the_start_after_a_pause() -> None:
-    """A follower whose copy does not verify gets it anew, but not at once and for ever."""
+def test_a_rejected_snapshot_is_sent_again_from_the_start_after_a_pause() -> None:
+    """Without the pause, a file that never passes verification would be resent continuously."""
     lab, meta = behind(snapshot_pause_ticks=60)
     refuse(lab, meta)
 
@@ -220,8 +224,8 @@ def test_a_failed_file_is_sent_from_the_start_after_a_pause() -> None:
     assert [(s.offset, s.size) for s in lab.sent(m.InstallSnapshot)] == [(0, 0)]
 
 
-def test_a_refused_file_is_reported_once() -> None:
-    """The driver sees to it that a damaged file is not sent again."""
+def test_a_rejected_snapshot_is_reported_once_to_the_leaders_server() -> None:
+    """The server then makes sure that a corrupt file is not sent again."""
     lab, meta = behind()
     refuse(lab, meta)
     lab.settle()
@@ -229,8 +233,7 @@ def test_a_refused_file_is_reported_once() -> None:
     assert lab.peers[1].refused == [meta]
 
 
-def test_after_a_refusal_the_newest_snapshot_is_sent() -> None:
-    """The refused one was dropped meanwhile, and another taken."""
+def test_after_a_rejected_snapshot_the_newest_one_is_sent() -> None:
     lab, meta = behind(snapshot_pause_ticks=5)
     refuse(lab, meta)
     newer = lab.compact(1, 5)
@@ -240,8 +243,7 @@ def test_after_a_refusal_the_newest_snapshot_is_sent() -> None:
     assert {message.meta for message in lab.sent(m.InstallSnapshot)} == {newer}
 
 
-def test_a_snapshot_that_cannot_be_read_is_not_insisted_on() -> None:
-    """If the file is gone the leader starts over with the newest one there is."""
+def test_the_leader_switches_to_the_newest_snapshot_if_the_current_is_unavailable() -> None:
     lab, _ = behind()
     offer(lab)
     lab.drop()
@@ -255,7 +257,7 @@ def test_a_snapshot_that_cannot_be_read_is_not_insisted_on() -> None:
 
 
 def test_without_a_snapshot_the_leader_waits_for_one() -> None:
-    """Entries may be cut by an older snapshot's leave while none can be sent yet."""
+    """The log may have been compacted up to an earlier snapshot that can no longer be sent."""
     lab, meta = behind()
     lab.peers[1].storage.available = None
     lab.tick(1, count=5)
@@ -269,8 +271,7 @@ def test_without_a_snapshot_the_leader_waits_for_one() -> None:
     assert [s.meta for s in lab.sent(m.InstallSnapshot)] == [meta]
 
 
-def test_a_snapshot_outdated_by_compaction_meanwhile_is_followed_by_a_newer_one() -> None:
-    """A follower that installed a snapshot the log no longer continues gets the next one."""
+def test_a_newer_snapshot_is_sent_if_the_log_was_compacted_during_the_transfer() -> None:
     lab, _ = behind()
     offer(lab)
     lab.propose(1, b"d")
@@ -302,7 +303,7 @@ def install(lab: Lab, meta: SnapshotMeta, term: int = 2) -> None:
 
 
 def test_7_a_snapshot_behind_the_commit_index_is_ignored() -> None:
-    """A delayed snapshot never takes a follower back."""
+    """A delayed snapshot must not revert the follower to an older state."""
     lab, peer = follower()
 
     install(lab, snapshot(2, 2))
@@ -349,7 +350,7 @@ def test_7_entries_after_an_installed_snapshot_are_accepted() -> None:
     assert peer.applied[-1:] == [b"x"]
 
 
-def test_7_the_snapshot_brings_its_configuration() -> None:
+def test_7_installing_a_snapshot_adopts_its_configuration() -> None:
     """§7: the snapshot includes the configuration as of its last entry."""
     lab, peer = follower()
     meta = SnapshotMeta(Index(9), Term(3), voters(1, 2), b"sum")
@@ -363,9 +364,8 @@ def test_7_the_snapshot_brings_its_configuration() -> None:
     assert lab[2].membership == voters(1, 2)
 
 
-def test_the_log_stands_still_during_an_installation() -> None:
-    """Between the last chunk and the end of the installation no entry is taken and no election
-    started: what is appended would be lost with the old log."""
+def test_a_follower_neither_appends_nor_campaigns_during_an_installation() -> None:
+    """Appended entries would be lost with the old log."""
     lab, peer = follower()
     meta = snapshot(9, 3)
     install(lab, meta, 3)
@@ -382,9 +382,8 @@ def test_the_log_stands_still_during_an_installation() -> None:
     assert peer.node.last_index == 5
 
 
-def test_a_last_chunk_that_was_not_taken_leaves_the_log_as_it_was() -> None:
-    """The disk had no room for it: entries are taken meanwhile, nothing is said of it, and a newer
-    snapshot is installed when there is room."""
+def test_after_dropping_the_last_chunk_a_follower_accepts_entries_and_newer_snapshots() -> None:
+    """A chunk is dropped if the disk has no space for it. No progress is reported to the leader."""
     lab, peer = follower()
     meta = snapshot(9, 3)
     install(lab, meta, 3)
@@ -398,8 +397,7 @@ def test_a_last_chunk_that_was_not_taken_leaves_the_log_as_it_was() -> None:
     assert [chunk.meta.index for chunk in peer.chunks] == [9, 12]
 
 
-def test_entries_that_arrive_before_the_last_chunk_is_taken_make_it_superfluous() -> None:
-    """A snapshot that a racing append has overtaken is dropped, not installed."""
+def test_a_received_snapshot_is_dropped_if_an_append_delivers_its_last_entry_first() -> None:
     lab, peer = follower()
     meta = snapshot(5, 2)
     peer.node.step(say(m.InstallSnapshot, 1, 2, 2, meta, 0, 0, b""))

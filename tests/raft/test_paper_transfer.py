@@ -23,7 +23,7 @@ def test_3_10_the_target_takes_over() -> None:
 
 
 def test_3_10_the_target_is_brought_up_to_date_first() -> None:
-    """§3.10 steps 1 to 3: TimeoutNow leaves only once the target has the whole log."""
+    """§3.10 steps 1 to 3: TimeoutNow is sent only once the target has the whole log."""
     lab = Lab(3)
     lab.elect(1)
     lab.propose(1, b"a")
@@ -38,7 +38,7 @@ def test_3_10_the_target_is_brought_up_to_date_first() -> None:
     assert lab.peers[3].applied == [b"a"]
 
 
-def test_3_10_proposals_are_refused_meanwhile() -> None:
+def test_3_10_proposals_are_refused_during_a_transfer() -> None:
     """§3.10 step 1: the prior leader stops accepting requests."""
     lab = Lab(3)
     lab.elect(1)
@@ -48,7 +48,7 @@ def test_3_10_proposals_are_refused_meanwhile() -> None:
     assert lab[1].propose([b"a"]) is None
 
 
-def test_3_10_a_failed_transfer_ends() -> None:
+def test_3_10_a_failed_transfer_times_out() -> None:
     """§3.10: after about an election timeout the leader resumes serving requests."""
     lab = Lab(3)
     lab.elect(1)
@@ -65,7 +65,7 @@ def test_3_10_a_failed_transfer_ends() -> None:
 
 
 def test_3_10_no_write_is_lost() -> None:
-    """§3.10: what was proposed before the transfer is committed by whoever leads after it."""
+    """§3.10: entries proposed before the transfer are committed by the next leader."""
     lab = Lab(3)
     lab.elect(1)
     for payload in (b"a", b"b"):
@@ -83,8 +83,9 @@ def test_3_10_no_write_is_lost() -> None:
     ("node", "target", "reason"),
     [(2, 3, "not_leader"), (1, 1, "not_another_voter"), (1, 4, "not_another_voter")],
 )
-def test_transfers_that_make_no_sense_are_refused(node: int, target: int, reason: str) -> None:
-    """Only a leader transfers, and only to another voter."""
+def test_a_transfer_is_refused_unless_it_is_from_the_leader_to_another_voter(
+    node: int, target: int, reason: str
+) -> None:
     lab = Lab(membership=voters(1, 2, 3, learners=(4,)))
     lab.elect(1)
 
@@ -92,8 +93,7 @@ def test_transfers_that_make_no_sense_are_refused(node: int, target: int, reason
         lab[node].transfer(NodeId(target))
 
 
-def test_one_transfer_at_a_time() -> None:
-    """A second transfer does not redirect the first."""
+def test_a_transfer_is_refused_while_another_is_in_progress() -> None:
     lab = Lab(3)
     lab.elect(1)
     lab[1].transfer(NodeId(2))
@@ -102,8 +102,7 @@ def test_one_transfer_at_a_time() -> None:
         lab[1].transfer(NodeId(3))
 
 
-def test_only_the_leader_can_ask_for_an_election() -> None:
-    """A TimeoutNow from anybody else than the leader of the term is ignored."""
+def test_timeout_now_from_a_server_other_than_the_leader_is_ignored() -> None:
     lab = Lab(3)
     lab.elect(1)
 
@@ -113,9 +112,8 @@ def test_only_the_leader_can_ask_for_an_election() -> None:
 
 
 @pytest.mark.parametrize("how", ["cut off", "asleep"])
-def test_an_order_to_campaign_that_comes_too_late_is_ignored(how: str) -> None:
-    """It waited behind a partition, or for a process that stood still: the leader has long given
-    that transfer up and leads on. A transfer that is asked for later works."""
+def test_timeout_now_delayed_by_a_partition_or_a_stall_is_ignored(how: str) -> None:
+    """The leader has long abandoned that transfer. A later transfer still succeeds."""
     lab = Lab(3)
     lab.elect(1)
     lab[1].transfer(NodeId(3))
@@ -146,10 +144,8 @@ def test_an_order_to_campaign_that_comes_too_late_is_ignored(how: str) -> None:
     assert lab[3].role is Role.LEADER
 
 
-def test_an_order_that_outlives_its_transfer_is_ignored_before_the_target_has_missed_anybody() -> (
-    None
-):
-    """Its election timeout is up to twice as long as the leader waits."""
+def test_an_expired_timeout_now_is_ignored_even_within_the_targets_election_timeout() -> None:
+    """That timeout can be twice as long as the leader waits for a transfer."""
     lab = Lab(3, jitter=lambda node, bound: bound - 1 if node == 3 else 0)
     lab.elect(1)
     lab[1].transfer(NodeId(3))

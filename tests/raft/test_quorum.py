@@ -26,24 +26,21 @@ def test_two_majorities_always_overlap(count: int) -> None:
 
 @given(values)
 def test_agreed_is_the_highest_number_a_majority_reaches(numbers: list[int]) -> None:
-    """Compared with trying every number."""
     reached = [n for n in range(21) if sum(v >= n for v in numbers) >= majority(len(numbers))]
 
     assert agreed(list(numbers)) == max(reached)
 
 
-def test_nobody_agrees_to_nothing() -> None:
-    """An empty configuration commits nothing and elects nobody."""
+def test_an_empty_configuration_commits_nothing_and_loses_every_vote() -> None:
     assert agreed([]) == 0
     assert verdict([], {1: True}) is Verdict.LOST
 
 
 @pytest.mark.slow
 @given(groups, ballots)
-def test_a_verdict_is_final_exactly_when_it_cannot_change(
+def test_a_vote_is_pending_exactly_when_the_missing_votes_can_change_its_result(
     voters: list[int], votes: dict[int, bool]
 ) -> None:
-    """Compared with every way the missing votes could go."""
     open_voters = [voter for voter in voters if voter not in votes]
     granted = sum(votes.get(voter, False) for voter in voters)
     outcomes = {
@@ -62,10 +59,9 @@ def test_a_verdict_is_final_exactly_when_it_cannot_change(
 
 @pytest.mark.slow
 @given(groups, groups, ballots)
-def test_a_joint_verdict_needs_both(
+def test_a_joint_vote_is_won_only_in_both_configurations_and_lost_in_either(
     incoming: list[int], outgoing: list[int], votes: dict[int, bool]
 ) -> None:
-    """Won in both is won, lost in either is lost, anything else is open."""
     verdicts = {verdict(incoming, votes), verdict(outgoing, votes)}
 
     result = joint_verdict(incoming, outgoing, votes)
@@ -80,8 +76,7 @@ def test_a_joint_verdict_needs_both(
 
 @pytest.mark.slow
 @given(groups, ballots)
-def test_without_an_outgoing_configuration_one_decides(
+def test_joint_verdict_without_outgoing_voters_equals_the_simple_verdict(
     voters: list[int], votes: dict[int, bool]
 ) -> None:
-    """The joint rule reduces to the simple one."""
     assert joint_verdict(voters, [], votes) is verdict(voters, votes)

@@ -1,4 +1,4 @@
-"""Messages and memberships as bytes: round trips, and refusal of anything else."""
+"""The wire encoding of messages and memberships: round trips, and rejection of invalid input."""
 
 from __future__ import annotations
 
@@ -106,8 +106,7 @@ junk = st.recursive(
 @pytest.mark.parametrize("cls", MESSAGE_TYPES.values(), ids=lambda cls: cls.__name__)
 @settings(max_examples=30)
 @given(st.data())
-def test_messages_survive_the_wire(cls: type[Message], data: st.DataObject) -> None:
-    """Packed by msgpack, unpacked as lists, the message is the same."""
+def test_messages_round_trip_through_msgpack(cls: type[Message], data: st.DataObject) -> None:
     message = data.draw(message_of(cls))
     packed = msgpack.packb(to_wire(message))
 
@@ -116,8 +115,10 @@ def test_messages_survive_the_wire(cls: type[Message], data: st.DataObject) -> N
 
 @pytest.mark.slow
 @given(messages, st.lists(junk, min_size=1, max_size=3))
-def test_what_a_newer_version_adds_is_ignored(message: Message, added: list[Any]) -> None:
-    """At the end of the message, of a run of entries and of a snapshot's description."""
+def test_extra_trailing_fields_from_a_newer_version_are_ignored(
+    message: Message, added: list[Any]
+) -> None:
+    """They may follow the fields of a message, of a slice of entries, or of snapshot metadata."""
     wire = [[*value, *added] if isinstance(value, tuple) else value for value in to_wire(message)]
 
     assert from_wire([*wire, *added]) == message
@@ -127,8 +128,9 @@ def test_what_a_newer_version_adds_is_ignored(message: Message, added: list[Any]
 @pytest.mark.parametrize("cls", MESSAGE_TYPES.values(), ids=lambda cls: cls.__name__)
 @settings(max_examples=10)
 @given(st.data())
-def test_every_message_has_a_description(cls: type[Message], data: st.DataObject) -> None:
-    """One line, naming kind and term."""
+def test_the_description_of_every_message_names_its_type_and_term(
+    cls: type[Message], data: st.DataObject
+) -> None:
     message = data.draw(message_of(cls))
     line = describe_message(message)
 
@@ -137,8 +139,9 @@ def test_every_message_has_a_description(cls: type[Message], data: st.DataObject
 
 @pytest.mark.slow
 @given(messages, st.data())
-def test_damaged_messages_are_refused(message: Message, data: st.DataObject) -> None:
-    """A field replaced by junk either is a message of that kind still, or a ValueError."""
+def test_a_message_with_a_junk_field_decodes_to_a_valid_message_or_raises_value_error(
+    message: Message, data: st.DataObject
+) -> None:
     wire = list(to_wire(message))
     at = data.draw(st.integers(0, len(wire) - 1))
     wire[at] = data.draw(junk)
@@ -152,8 +155,7 @@ def test_damaged_messages_are_refused(message: Message, data: st.DataObject) -> 
 
 @pytest.mark.slow
 @given(junk)
-def test_junk_is_refused(value: Any) -> None:
-    """Whatever is not a message is a ValueError, never another exception."""
+def test_decoding_junk_raises_value_error(value: Any) -> None:
     with pytest.raises(ValueError):
         from_wire(value)
 
@@ -181,22 +183,22 @@ def test_junk_is_refused(value: Any) -> None:
     ids=str,
 )
 def test_malformed_messages_are_refused(wire: list[Any]) -> None:
-    """Wrong tags, counts, ranges and types, each on its own."""
+    """Each case has one wrong tag, field count, range or type."""
     with pytest.raises(ValueError):
         from_wire(wire)
 
 
 @pytest.mark.slow
 @given(memberships)
-def test_memberships_survive_encoding(membership: Membership) -> None:
-    """The payload of a CONFIG entry gives back the configuration."""
+def test_memberships_round_trip_through_their_encoding(membership: Membership) -> None:
     assert Membership.decode(membership.encode()) == membership
 
 
 @pytest.mark.slow
 @given(memberships, st.data())
-def test_damaged_memberships_are_refused(membership: Membership, data: st.DataObject) -> None:
-    """Cutting or changing bytes gives another membership or a ValueError."""
+def test_a_corrupted_membership_decodes_to_a_valid_one_or_raises_value_error(
+    membership: Membership, data: st.DataObject
+) -> None:
     encoded = bytearray(membership.encode())
     at = data.draw(st.integers(0, len(encoded) - 1))
     if data.draw(st.booleans()):
@@ -212,7 +214,7 @@ def test_damaged_memberships_are_refused(membership: Membership, data: st.DataOb
 
 
 def test_the_format_of_a_membership_is_fixed() -> None:
-    """Logs outlive versions: these bytes must be read for ever."""
+    """Every later release must be able to read these bytes from existing logs."""
     membership = Membership(
         (Member(NodeId(1), Incarnation(7), MemberRole.JOINING, "a:1", "", "é"),)
     )
@@ -223,7 +225,7 @@ def test_the_format_of_a_membership_is_fixed() -> None:
 
 
 def test_the_extended_format_of_a_membership_is_fixed():
-    """It has one encoding, and is not used where format 1 suffices."""
+    """The encoding is canonical, so the extended format is rejected where format 1 suffices."""
     member = Member(NodeId(1), Incarnation(7), publish_client=False, election_port=258)
     head = "020001000000000000000000010000000000000007" + "00" + "0000" * 3
 
@@ -234,7 +236,7 @@ def test_the_extended_format_of_a_membership_is_fixed():
 
 
 def test_tags_on_the_wire_are_fixed() -> None:
-    """Peers of another version know messages by these numbers."""
+    """Servers of other releases identify messages by these numbers."""
     assert {tag: cls.__name__ for tag, cls in MESSAGE_TYPES.items()} == {
         1: "PreVoteRequest",
         2: "PreVoteResponse",
@@ -278,8 +280,7 @@ def test_descriptions_are_stable(message: Message, line: str) -> None:
     assert describe_message(message) == line
 
 
-def test_a_membership_finds_its_members() -> None:
-    """Looked up among the incoming first, then among those being left."""
+def test_find_searches_both_configurations_of_a_joint_membership() -> None:
     joint = Membership(voters(1, 2, learners=(4,)).members, voters(1, 3).members)
 
     assert joint.find(NodeId(3)) == member(3)
