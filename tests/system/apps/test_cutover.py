@@ -34,7 +34,7 @@ def connect(stack, address, name):
 
 
 def test_sasl_clients_keep_their_sessions_and_rights(tmp_path):
-    """They reconnected before their users could be added, got AuthFailed and gave up."""
+    """Clients that reconnected before their users were added would get AuthFailed and give up."""
     with ExitStack() as servers, ExitStack() as stack:
         ensemble = SecuredEnsemble(servers, tmp_path, PASSWORDS)
         # Each client knows one server, so some must log in at one that starts without users. This

@@ -67,7 +67,7 @@ def test_a_failure_never_leaves_two_clusters_or_stops_a_usable_one(cut_over, fai
 
 
 def test_a_follower_with_the_data_of_an_earlier_cutover_is_refused(cut_over, tmp_path):
-    """Two such followers formed a second writable cluster."""
+    """Two such followers would form a second writable cluster."""
     data = tmp_path / "disks/zk3/var/lib/coord" / LOG
     data.mkdir(parents=True)
     assert cut_over() == (1, ZOOKEEPER)

@@ -1,4 +1,4 @@
-"""Three real nodes: what must hold across them, through each wire and between the two."""
+"""Guarantees across three real servers, tested with the native and the ZooKeeper protocol."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NO_NODE = -101
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Shared by the tests that break nothing; each works below a node of its own."""
+    """A cluster shared by the tests that inject no fault. Each test uses a separate subtree."""
     cluster = Cluster(tmp_path_factory.mktemp("behaviour"), 3)
     try:
         cluster.start()
@@ -51,7 +51,7 @@ class Crew:
         self._made: list[SocketClient] = []
 
     def connect(self, node: int, wire: str = "") -> SocketClient:
-        """A connection that has said nothing yet."""
+        """A connection that has sent nothing yet."""
         client = SocketClient(self.cluster[node].client, wire or self._wire)
         self._made.append(client)
         return client
@@ -63,7 +63,7 @@ class Crew:
         return client
 
     def close(self) -> None:
-        """Drop them all."""
+        """Drop every connection."""
         for client in self._made:
             client.drop()
 
@@ -81,7 +81,7 @@ _numbers = itertools.count()
 
 @pytest.fixture
 def root(crew: Crew) -> str:
-    """A node of the test's own, known on every node of the cluster."""
+    """A znode for this test, visible on every server."""
     path = f"/test-{next(_numbers)}"
     client = crew.new(1)
     client.ok(create(path))
@@ -90,8 +90,7 @@ def root(crew: Crew) -> str:
     return path
 
 
-def test_written_here_read_there(crew: Crew, root: str) -> None:
-    """Behind a barrier every node shows what any has acknowledged: values, Stats, names."""
+def test_acknowledged_writes_are_visible_on_every_server_after_sync(crew: Crew, root: str) -> None:
     clients = [crew.new(node) for node in (1, 2, 3)]
     for number, client in enumerate(clients):
         _, stat = client.ok(create(f"{root}/n-", b"%d" % number, SEQUENTIAL))
@@ -103,8 +102,9 @@ def test_written_here_read_there(crew: Crew, root: str) -> None:
     assert listings[0][0] == [f"n-{number:010}" for number in range(3)]
 
 
-def test_sequential_names_are_unique_across_nodes(crew: Crew, root: str) -> None:
-    """Three clients on three nodes at once: no number twice, none left out."""
+def test_concurrent_sequential_creates_on_three_servers_get_consecutive_numbers(
+    crew: Crew, root: str
+) -> None:
     clients = [crew.new(node) for node in (1, 2, 3)]
     sent = [
         (client, client.send(*[create(f"{root}/", mode=SEQUENTIAL)] * 30)) for client in clients
@@ -113,8 +113,9 @@ def test_sequential_names_are_unique_across_nodes(crew: Crew, root: str) -> None
     assert sorted(made) == [f"{root}/{number:010}" for number in range(90)]
 
 
-def test_one_of_many_wins(crew: Crew, root: str) -> None:
-    """Transactions on one version, from every node: one succeeds, the others change nothing."""
+def test_only_one_of_concurrent_transactions_on_the_same_version_succeeds(
+    crew: Crew, root: str
+) -> None:
     clients = [crew.new(node) for node in (1, 2, 3)]
     attempt = [
         client.send(multi(rq.Check(root, 0), put(root, b"%d" % n), create(f"{root}/{n}")))[0]
@@ -128,8 +129,8 @@ def test_one_of_many_wins(crew: Crew, root: str) -> None:
     assert clients[0].ok(children(root))[0] == [str(winner)]
 
 
-def test_a_watch_hears_of_other_nodes(crew: Crew, root: str) -> None:
-    """In order, each once, and before any reply that shows the change."""
+def test_watch_reports_writes_made_through_another_server_in_order(crew: Crew, root: str) -> None:
+    """Each event arrives once, and before any reply that shows the change."""
     watcher, writer = crew.new(2), crew.new(1)
     watcher.ok(watch(root, RECURSIVE))
     ids = writer.send(*(put(root, b"%d" % number) for number in range(50)))
@@ -146,8 +147,9 @@ def test_a_watch_hears_of_other_nodes(crew: Crew, root: str) -> None:
         assert stat["version"] <= len(known)
 
 
-def test_a_session_on_another_node(crew: Crew, root: str) -> None:
-    """Its connection is cut; the next one, elsewhere, has its nodes and sees its writes."""
+def test_session_resumed_on_another_server_keeps_its_ephemerals_and_writes(
+    crew: Crew, root: str
+) -> None:
     first = crew.new(1)
     first.ok(create(f"{root}/e", mode=EPHEMERAL))
     first.ok(put(root, b"seen"))
@@ -167,8 +169,9 @@ def test_a_session_on_another_node(crew: Crew, root: str) -> None:
     assert onlooker.ok(exists(root))[0]["pzxid"] == closed.revision
 
 
-def test_a_session_taken_over_by_another_node(crew: Crew, root: str) -> None:
-    """The older connection, alive on its node, is hung up on; its writes go nowhere."""
+def test_resuming_a_session_on_another_server_closes_the_old_connection(
+    crew: Crew, root: str
+) -> None:
     first = crew.new(1)
     assert first.opened is not None
     second = crew.connect(2)
@@ -177,8 +180,9 @@ def test_a_session_taken_over_by_another_node(crew: Crew, root: str) -> None:
     assert second.ok(put(root, b"mine"))[0]["version"] == 1
 
 
-def test_a_session_that_falls_silent(crew: Crew, root: str) -> None:
-    """Its nodes go, and other nodes' clients hear of it."""
+def test_session_expiry_deletes_ephemerals_and_fires_watches_on_another_server(
+    crew: Crew, root: str
+) -> None:
     silent, watcher = crew.new(1, timeout_ms=1_000), crew.new(2)
     silent.ok(create(f"{root}/e", mode=EPHEMERAL))
     watcher.ok(rq.Sync(root))
@@ -194,15 +198,16 @@ def test_a_session_that_falls_silent(crew: Crew, root: str) -> None:
 
 
 def _events_after(watcher: Client) -> list[Event]:
-    """The events of the next change, which may take its time."""
+    """Wait for the next change and return its events."""
     while not any(isinstance(message, Event) for message in watcher.received):
         assert watcher.progress()
     watcher.ok(rq.Sync("/"))
     return [message for message in watcher.received if isinstance(message, Event)]
 
 
-def test_both_wires_between_nodes(crew: Crew, root: str) -> None:
-    """What one wire writes on one node is heard and read through the other on another."""
+def test_write_is_watched_and_read_on_another_server_with_the_other_protocol(
+    crew: Crew, root: str
+) -> None:
     for writing, reading in itertools.permutations(WIRES):
         writer, reader = crew.new(1, writing), crew.new(3, reading)
         reader.ok(exists(root, watch=True))
@@ -213,9 +218,9 @@ def test_both_wires_between_nodes(crew: Crew, root: str) -> None:
         assert (data, stat["mzxid"]) == (writing.encode(), answer.revision)
 
 
-def test_a_killed_node(tmp_path: Path, wire: str) -> None:
-    """The leader dies: its clients attach to the survivors with sessions, nodes and what was
-    acknowledged intact, and go on writing."""
+def test_sessions_and_acknowledged_writes_survive_killing_the_leader(
+    tmp_path: Path, wire: str
+) -> None:
     cluster = Cluster(tmp_path, 3)
     crew = Crew(cluster, wire)
     try:

@@ -1,4 +1,4 @@
-"""Nodes, Stats, errors and transactions: the same through each wire."""
+"""Znodes, stats, errors and transactions, tested with the native and the ZooKeeper protocol."""
 
 from __future__ import annotations
 
@@ -29,8 +29,7 @@ BAD_ARGUMENTS, NO_CHILDREN_FOR_EPHEMERALS, INVALID_ACL = -8, -108, -114
 # --- nodes and their Stats ------------------------------------------------------------------------
 
 
-def test_the_life_of_a_node(client: Client) -> None:
-    """Created, read, changed, listed, deleted; every Stat says so."""
+def test_stat_reflects_create_set_and_child_changes(client: Client) -> None:
     made = client.call(create("/a", b"one"))
     path, born = made.body
     assert path == "/a"
@@ -63,8 +62,7 @@ def test_the_life_of_a_node(client: Client) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\0", bytes(range(256)), b"x" * 1_025, b"y" * 900_000])
-def test_data_of_any_kind_and_size(client: Client, data: bytes) -> None:
-    """What was written is read, byte for byte."""
+def test_binary_and_large_values_are_read_back_unchanged(client: Client, data: bytes) -> None:
     client.ok(create("/a", data))
     assert client.ok(get("/a"))[0] == data
     client.ok(put("/a", b"-"))
@@ -72,8 +70,7 @@ def test_data_of_any_kind_and_size(client: Client, data: bytes) -> None:
     assert client.ok(get("/a"))[0] == data
 
 
-def test_names_of_any_kind(client: Client) -> None:
-    """Whatever the rules allow; listed in byte order."""
+def test_unusual_names_are_accepted_and_listed_in_byte_order(client: Client) -> None:
     names = ["a b", "-", "...", ".x", "é", "日本", "a" * 200]
     client.ok(create("/d"))
     for name in names:
@@ -81,8 +78,7 @@ def test_names_of_any_kind(client: Client) -> None:
     assert client.ok(children("/d"))[0] == sorted(names, key=str.encode)
 
 
-def test_sequential_names(client: Client) -> None:
-    """Numbered by the children ever created, whatever their kind and whether they still exist."""
+def test_sequence_number_counts_all_children_ever_created(client: Client) -> None:
     client.ok(create("/q"))
     assert client.ok(create("/q/n-", mode=SEQUENTIAL))[0] == "/q/n-0000000000"
     client.ok(create("/q/plain"))
@@ -134,8 +130,9 @@ def test_sequential_names(client: Client) -> None:
         (delete("/zookeeper/config"), BAD_ARGUMENTS),
     ],
 )
-def test_refusals(client: Client, request_: rq.Request, code: int) -> None:
-    """Each with its code, without effect, and the session goes on."""
+def test_invalid_request_returns_its_error_code_and_changes_nothing(
+    client: Client, request_: rq.Request, code: int
+) -> None:
     client.ok(create("/a"))
     client.ok(create("/a/b"))
     client.ok(create("/e", mode=int(CreateMode.EPHEMERAL)))
@@ -149,8 +146,7 @@ def test_refusals(client: Client, request_: rq.Request, code: int) -> None:
 # --- transactions ---------------------------------------------------------------------------------
 
 
-def test_a_transaction_is_one_revision(client: Client) -> None:
-    """Later operations see earlier ones; all carry one revision."""
+def test_operations_of_a_transaction_apply_in_order_at_one_revision(client: Client) -> None:
     client.ok(create("/q"))
     client.ok(create("/old"))
     answer = client.call(
@@ -191,7 +187,7 @@ def test_a_transaction_is_one_revision(client: Client) -> None:
 def test_a_failed_transaction_has_no_effect(
     client: Client, failing: rq.Operation, code: int
 ) -> None:
-    """What came before is undone; each operation has its code: 0, its own, −2."""
+    """Earlier operations report 0, the failing one its error code, and later ones -2."""
     client.ok(create("/a", b"kept"))
     before = client.ok(get("/a")), client.ok(children("/"))
 
@@ -202,16 +198,14 @@ def test_a_failed_transaction_has_no_effect(
     assert (client.ok(get("/a")), client.ok(children("/"))) == before
 
 
-def test_an_empty_transaction(client: Client) -> None:
-    """Succeeds with nothing to say."""
+def test_empty_transaction_succeeds_with_no_results(client: Client) -> None:
     assert client.ok(multi()) == ()
 
 
 # --- order ----------------------------------------------------------------------------------------
 
 
-def test_a_session_sees_its_own_writes_in_order(client: Client) -> None:
-    """Sent in one go: every read sees what was written before it, and nothing behind it."""
+def test_pipelined_reads_see_earlier_writes_but_not_later_ones(client: Client) -> None:
     client.ok(create("/a"))
     requests: list[rq.Request] = []
     for number in range(30):
@@ -227,8 +221,7 @@ def test_a_session_sees_its_own_writes_in_order(client: Client) -> None:
     assert revisions == sorted(revisions)
 
 
-def test_refusals_keep_their_position(client: Client) -> None:
-    """Good and bad requests in one go, answered in order; those behind a refusal are served."""
+def test_pipelined_valid_and_failing_requests_are_answered_in_order(client: Client) -> None:
     ids = client.send(
         create("/a"), create("/a"), put("/a", b"1", 5), put("/a", b"2"), get("/none"), get("/a")
     )
@@ -239,8 +232,9 @@ def test_refusals_keep_their_position(client: Client) -> None:
     assert client.received[-6:] == answers
 
 
-def test_sync_is_a_barrier(client: Client, new: NewClient) -> None:
-    """What another client was acknowledged before is there afterwards."""
+def test_read_after_sync_sees_the_acknowledged_write_of_another_client(
+    client: Client, new: NewClient
+) -> None:
     other = new()
     (identity,) = client.send(rq.Sync("/x"))
     other.ok(create("/x", b"1"))
@@ -256,8 +250,9 @@ OWN = (Acl(ALL, "auth", ""),)
 LOOK = (*OWN, Acl(READ, "world", "anyone"))
 
 
-def test_only_those_who_may(client: Client, new: NewClient) -> None:
-    """Each operation asks for its permission, of the node or of its parent."""
+def test_operations_fail_with_no_auth_until_the_client_authenticates(
+    client: Client, new: NewClient
+) -> None:
     owner, stranger = client, new()
     owner.ok(ALICE)
     owner.ok(create("/own", b"x", acl=OWN))
@@ -278,8 +273,8 @@ def test_only_those_who_may(client: Client, new: NewClient) -> None:
     assert [stranger.code(request) for request in denied] == [0] * len(denied)
 
 
-def test_acls_are_kept_and_counted(client: Client) -> None:
-    """``auth`` stands for what the caller has proven; changes count in aversion alone."""
+def test_acl_is_stored_and_set_acl_increments_only_aversion(client: Client) -> None:
+    """The ``auth`` scheme is stored as the caller's digest identity."""
     client.ok(ALICE)
     _, born = client.ok(create("/a", acl=LOOK))
     acl, stat = client.ok(rq.GetAcl("/a", 1))
@@ -298,16 +293,14 @@ def test_acls_are_kept_and_counted(client: Client) -> None:
     assert client.code(put("/a", b"")) == NO_AUTH
 
 
-def test_nobody_has_proven_nothing(client: Client) -> None:
-    """``auth`` without an identity is no ACL."""
+def test_auth_acl_from_an_unauthenticated_client_is_invalid(client: Client) -> None:
     assert client.code(create("/a", acl=OWN)) == INVALID_ACL
 
 
-# --- both wires at once ---------------------------------------------------------------------------
+# --- both protocols at once -----------------------------------------------------------------------
 
 
-def test_both_wires_show_one_tree(single: Single) -> None:
-    """What one writes the other reads: values, Stats, names, ACLs."""
+def test_native_and_zookeeper_clients_see_the_same_tree(single: Single) -> None:
     clients = [LocalClient(single, name) for name in ("native", "zookeeper")]
     for each in clients:
         each.open()

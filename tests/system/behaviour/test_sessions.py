@@ -1,4 +1,4 @@
-"""Sessions: opened, attached again, closed, expired, and what they leave. The same on each wire."""
+"""Opening, resuming, closing and expiry of sessions, with the native and the ZooKeeper protocol."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def owner(connect: NewClient) -> Client:
 
 @pytest.fixture
 def watcher(single: Single, wire: str) -> Client:
-    """Somebody who looks on, and whose session outlives what the tests let pass."""
+    """A second client, whose session timeout is longer than any wait in these tests."""
     client = LocalClient(single, wire)
     client.open(timeout_ms=60_000)
     return client
@@ -47,8 +47,9 @@ def opened(client: Client) -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize(("asked", "given"), [(5_000, 5_000), (1, 1_000), (10**9, 60_000)])
-def test_opened(connect: NewClient, asked: int, given: int) -> None:
-    """With an id, a secret of its own, and a timeout within the cluster's bounds."""
+def test_new_session_gets_a_unique_id_and_secret_and_a_clamped_timeout(
+    connect: NewClient, asked: int, given: int
+) -> None:
     first, second = connect().open(timeout_ms=asked), connect().open(timeout_ms=asked)
     assert first.timeout_ms == given
     assert 0 < first.session < second.session
@@ -56,8 +57,9 @@ def test_opened(connect: NewClient, asked: int, given: int) -> None:
     assert first.secret != second.secret
 
 
-def test_ephemerals_name_their_owner(owner: Client, watcher: Client) -> None:
-    """And nobody else's nodes name anybody."""
+def test_ephemeral_owner_is_the_session_id_and_0_for_container_and_ttl_nodes(
+    owner: Client, watcher: Client
+) -> None:
     session, _ = opened(owner)
     assert watcher.ok(exists("/e"))[0]["ephemeral_owner"] == session
     assert watcher.ok(exists("/s-0000000001"))[0]["ephemeral_owner"] == session
@@ -66,11 +68,10 @@ def test_ephemerals_name_their_owner(owner: Client, watcher: Client) -> None:
         assert stat["ephemeral_owner"] == 0
 
 
-# --- ends -----------------------------------------------------------------------------------------
+# --- closing and expiry ---------------------------------------------------------------------------
 
 
-def test_closing_deletes_ephemerals(owner: Client, watcher: Client) -> None:
-    """All of them at the revision of the close; others keep theirs."""
+def test_close_deletes_only_the_ephemerals_of_that_session(owner: Client, watcher: Client) -> None:
     watcher.ok(create("/mine", mode=EPHEMERAL))
     closed = owner.call(rq.Close())
     assert (closed.code, closed.body) == (0, ())
@@ -82,8 +83,9 @@ def test_closing_deletes_ephemerals(owner: Client, watcher: Client) -> None:
     assert root["pzxid"] == closed.revision
 
 
-def test_silence_ends_a_session(single: Single, owner: Client, watcher: Client) -> None:
-    """Not before its timeout, soon after it; with one event for each watched node."""
+def test_disconnected_session_expires_after_its_timeout_and_not_before(
+    single: Single, owner: Client, watcher: Client
+) -> None:
     watcher.ok(exists("/e", watch=True))
     owner.drop()
     single.pass_ms(TIMEOUT_MS - 1_000)
@@ -93,10 +95,9 @@ def test_silence_ends_a_session(single: Single, owner: Client, watcher: Client) 
     assert watcher.ok(children("/"))[0] == ["zookeeper"]
 
 
-def test_an_ended_session_is_gone(
+def test_expired_or_closed_session_cannot_be_resumed(
     single: Single, owner: Client, watcher: Client, connect: NewClient
 ) -> None:
-    """Its client is told so, whether it expired or was closed."""
     closing = connect()
     closing.open()
     closing.ok(rq.Close())
@@ -108,8 +109,7 @@ def test_an_ended_session_is_gone(
     assert connect().open().session > 0
 
 
-def test_pings_keep_a_session(single: Single, owner: Client, watcher: Client) -> None:
-    """As long as they come; they are answered."""
+def test_pings_keep_a_session_alive(single: Single, owner: Client, watcher: Client) -> None:
     for _ in range(6):
         single.pass_ms(TIMEOUT_MS // 2)
         (identity,) = owner.send(rq.Ping())
@@ -118,26 +118,29 @@ def test_pings_keep_a_session(single: Single, owner: Client, watcher: Client) ->
     assert watcher.code(exists("/e")) == 0
 
 
-def test_requests_keep_a_session_too(single: Single, owner: Client, watcher: Client) -> None:
-    """Reads as well as writes."""
+def test_reads_and_writes_keep_a_session_alive(
+    single: Single, owner: Client, watcher: Client
+) -> None:
     for number in range(6):
         single.pass_ms(TIMEOUT_MS // 2)
         owner.ok(put("/e", b"x") if number % 2 else get("/e"))
     assert watcher.code(exists("/e")) == 0
 
 
-def test_an_expired_client_is_hung_up_on(single: Single, owner: Client, watcher: Client) -> None:
-    """Its connection says nothing for too long, though it is there."""
+def test_server_closes_the_idle_connection_of_an_expired_session(
+    single: Single, owner: Client, watcher: Client
+) -> None:
     single.pass_ms(TIMEOUT_MS + GRACE_MS)
     watcher.ok(rq.Sync("/"))
     owner.wait_closed()
 
 
-# --- attached again -------------------------------------------------------------------------------
+# --- resuming -------------------------------------------------------------------------------------
 
 
-def test_attached_again(single: Single, owner: Client, watcher: Client, connect: NewClient) -> None:
-    """On another connection, with its nodes; the timeout is agreed anew and counts from now."""
+def test_resumed_session_keeps_its_ephemerals_and_gets_a_new_timeout(
+    single: Single, owner: Client, watcher: Client, connect: NewClient
+) -> None:
     session, secret = opened(owner)
     owner.drop()
     single.pass_ms(TIMEOUT_MS - 1_000)
@@ -153,8 +156,9 @@ def test_attached_again(single: Single, owner: Client, watcher: Client, connect:
     assert watcher.ok(children("/"))[0] == ["zookeeper"]
 
 
-def test_the_wrong_secret(owner: Client, watcher: Client, connect: NewClient) -> None:
-    """Nobody else gets in, and the owner notices nothing."""
+def test_resume_with_a_wrong_secret_fails_and_does_not_affect_the_owner(
+    owner: Client, watcher: Client, connect: NewClient
+) -> None:
     session, secret = opened(owner)
     wrong = bytes([secret[0] ^ 1]) + secret[1:]
     assert connect().open(session, wrong).session == 0
@@ -162,8 +166,7 @@ def test_the_wrong_secret(owner: Client, watcher: Client, connect: NewClient) ->
     assert watcher.code(exists("/e")) == 0
 
 
-def test_a_session_moves(owner: Client, connect: NewClient) -> None:
-    """The newest connection has it; the older one is hung up on."""
+def test_resuming_a_session_closes_its_old_connection(owner: Client, connect: NewClient) -> None:
     session, secret = opened(owner)
     again = connect()
     assert again.open(session, secret).session == session
@@ -171,8 +174,9 @@ def test_a_session_moves(owner: Client, connect: NewClient) -> None:
     assert again.ok(put("/e", b"2"))[0]["version"] == 1
 
 
-def test_what_was_proven_goes_with_the_connection(owner: Client, connect: NewClient) -> None:
-    """Credentials are given again on each."""
+def test_client_must_authenticate_again_after_reconnecting(
+    owner: Client, connect: NewClient
+) -> None:
     owner.ok(rq.Auth("digest", b"alice:secret"))
     owner.ok(create("/own", acl=(Acl(31, "auth", ""),)))
     session, secret = opened(owner)
@@ -184,11 +188,12 @@ def test_what_was_proven_goes_with_the_connection(owner: Client, connect: NewCli
     assert again.code(get("/own")) == 0
 
 
-# --- nodes that go by themselves ------------------------------------------------------------------
+# --- container and TTL nodes ----------------------------------------------------------------------
 
 
-def test_containers_go_when_they_are_empty(single: Single, watcher: Client) -> None:
-    """After their last child, not before their first."""
+def test_container_is_deleted_only_after_its_last_child_is_deleted(
+    single: Single, watcher: Client
+) -> None:
     watcher.ok(create("/c", mode=int(CreateMode.CONTAINER)))
     single.pass_ms(5_000)
     assert watcher.code(exists("/c", watch=True)) == 0
@@ -202,8 +207,9 @@ def test_containers_go_when_they_are_empty(single: Single, watcher: Client) -> N
 
 
 @pytest.mark.parametrize("mode", [CreateMode.PERSISTENT_TTL, CreateMode.PERSISTENT_SEQUENTIAL_TTL])
-def test_a_time_to_live(single: Single, watcher: Client, mode: CreateMode) -> None:
-    """From the last change of the data on, and while there are no children."""
+def test_ttl_node_expires_only_when_it_is_unmodified_and_has_no_children(
+    single: Single, watcher: Client, mode: CreateMode
+) -> None:
     path, _ = watcher.ok(create("/t", mode=int(mode), ttl_ms=3_000))
     single.pass_ms(2_000)
     watcher.ok(put(path, b"1"))

@@ -1,5 +1,4 @@
-"""Two nodes that differ in nothing but the wire their clients speak: any sequence of requests gets
-the same answers and events, revision for revision, in the same order."""
+"""Two servers get the same random requests, one in each protocol (native and ZooKeeper)."""
 
 from __future__ import annotations
 
@@ -29,12 +28,12 @@ pytestmark = pytest.mark.slow
 
 CLIENTS = 3
 TTL_MS = 3_000
-"""Longer than one step lets pass."""
+"""Longer than the time that passes in one step."""
 ALICE = rq.Auth("digest", b"alice:secret")
 
 
 class Step(NamedTuple):
-    """One read's worth of requests by one client; ``pass_ms`` afterwards."""
+    """Requests that one client sends together, and the time that passes afterwards."""
 
     client: int
     requests: tuple[rq.Request, ...]
@@ -48,7 +47,7 @@ _acls = st.sampled_from([
     OPEN, OPEN, OPEN, (Acl(ALL, "auth", ""),),
     (Acl(READ, "world", "anyone"), Acl(ALL, "auth", "")),
 ])  # fmt: skip
-"""Well-formed ones: what the native codec refuses by itself leaves no entry in the log."""
+"""Only well-formed ACLs, because a request that the native codec rejects leaves no log entry."""
 
 
 @st.composite
@@ -91,8 +90,11 @@ def _unwatched(request: rq.Request) -> rq.Request:
 
 
 def played(wire: str, stream: rq.Watch, steps: list[Step], closing: int) -> list[list[Message]]:
-    """All that each client received. The last client has a stream, and no watches besides: where
-    they meet, ZooKeeper's clients are told once and native streams each for itself."""
+    """Run the steps and return the messages that each client received.
+
+    The last client has a watch stream and no one-shot watches. Where the two overlap, a ZooKeeper
+    client gets one event, but a native client gets one for each watch.
+    """
     single = Single()
     clients = [LocalClient(single, wire) for _ in range(CLIENTS)]
     for client in clients:
@@ -118,8 +120,9 @@ def played(wire: str, stream: rq.Watch, steps: list[Step], closing: int) -> list
     st.lists(_steps, max_size=12),
     st.integers(0, CLIENTS - 1),
 )
-def test_the_wire_makes_no_difference(stream: rq.Watch, steps: list[Step], closing: int) -> None:
-    """Answers, errors, Stats, events and their order."""
+def test_both_protocols_return_the_same_replies_and_events_in_the_same_order(
+    stream: rq.Watch, steps: list[Step], closing: int
+) -> None:
     native, zookeeper = (played(wire, stream, steps, closing) for wire in sorted(WIRES))
     for one, other in zip(native, zookeeper, strict=True):
         assert one[0].session == other[0].session  # type: ignore[union-attr]  # both opened one

@@ -1,4 +1,4 @@
-"""Watches: who hears what, how often, and in which order with replies. The same on each wire."""
+"""Watch events and their order relative to replies, with the native and the ZooKeeper protocol."""
 
 from __future__ import annotations
 
@@ -35,15 +35,14 @@ ANYONE = Acl(ALL, "world", "anyone")
 
 @pytest.fixture
 def other(new: NewClient) -> Client:
-    """Somebody else."""
+    """A second client."""
     return new()
 
 
-# --- once -----------------------------------------------------------------------------------------
+# --- one-shot watches -----------------------------------------------------------------------------
 
 
 def test_a_data_watch_fires_once(client: Client, other: Client) -> None:
-    """On the next change of the data, and never again."""
     client.ok(create("/a"))
     client.ok(get("/a", watch=True))
     other.ok(create("/a/child"))
@@ -57,8 +56,9 @@ def test_a_data_watch_fires_once(client: Client, other: Client) -> None:
     assert client.events() == [(DELETED, "/a")]
 
 
-def test_an_exist_watch_waits_for_the_node(client: Client, other: Client) -> None:
-    """The answer is that there is none; the watch stays until there is."""
+def test_exists_watch_on_a_missing_node_fires_when_it_is_created(
+    client: Client, other: Client
+) -> None:
     assert client.code(exists("/a", watch=True)) == -101
     other.ok(create("/b"))
     assert client.events() == []
@@ -69,10 +69,9 @@ def test_an_exist_watch_waits_for_the_node(client: Client, other: Client) -> Non
 
 
 @pytest.mark.parametrize("read", [get, children])
-def test_other_reads_of_a_missing_node_arm_nothing(
+def test_get_and_children_of_a_missing_node_set_no_watch(
     client: Client, other: Client, read: type
 ) -> None:
-    """There is nothing to watch."""
     assert client.code(read("/a", watch=True)) == -101
     other.ok(create("/a"))
     other.ok(create("/a/b"))
@@ -80,8 +79,9 @@ def test_other_reads_of_a_missing_node_arm_nothing(
     assert client.events() == []
 
 
-def test_a_child_watch_hears_of_the_list(client: Client, other: Client) -> None:
-    """Of a child that came or went, not of one that changed, nor of grandchildren."""
+def test_child_watch_fires_for_added_or_deleted_children_not_data_or_grandchildren(
+    client: Client, other: Client
+) -> None:
     client.ok(create("/a"))
     client.ok(create("/a/b"))
     client.ok(children("/a", watch=True))
@@ -97,8 +97,9 @@ def test_a_child_watch_hears_of_the_list(client: Client, other: Client) -> None:
     assert client.events() == [(CHILDREN, "/a")]
 
 
-def test_a_deleted_node_is_told_once(client: Client, other: Client) -> None:
-    """However many watches it had; its parent's list comes after it."""
+def test_delete_sends_one_event_for_the_node_and_then_one_for_its_parent(
+    client: Client, other: Client
+) -> None:
     client.ok(create("/a"))
     client.ok(create("/a/b"))
     client.ok(get("/a/b", watch=True))
@@ -108,8 +109,7 @@ def test_a_deleted_node_is_told_once(client: Client, other: Client) -> None:
     assert client.events() == [(DELETED, "/a/b"), (CHILDREN, "/a")]
 
 
-def test_a_child_watch_hears_of_its_own_nodes_end(client: Client, other: Client) -> None:
-    """There is no list any more."""
+def test_child_watch_fires_when_the_watched_node_is_deleted(client: Client, other: Client) -> None:
     client.ok(create("/a"))
     client.ok(children("/a", watch=True))
     other.ok(delete("/a"))
@@ -118,8 +118,9 @@ def test_a_child_watch_hears_of_its_own_nodes_end(client: Client, other: Client)
     assert client.events() == [(DELETED, "/a")]
 
 
-def test_a_created_node_comes_before_its_parents_list(client: Client, other: Client) -> None:
-    """Both are told of one revision."""
+def test_created_event_precedes_the_children_event_of_the_parent(
+    client: Client, other: Client
+) -> None:
     client.ok(create("/a"))
     client.code(exists("/a/b", watch=True))
     client.ok(children("/a", watch=True))
@@ -129,8 +130,7 @@ def test_a_created_node_comes_before_its_parents_list(client: Client, other: Cli
     assert {event.revision for event in heard} == {made.revision}
 
 
-def test_armed_twice_fires_once(client: Client, other: Client) -> None:
-    """The same watch again is the same watch."""
+def test_watch_that_is_set_repeatedly_fires_once(client: Client, other: Client) -> None:
     client.ok(create("/a"))
     for _ in range(3):
         client.ok(get("/a", watch=True))
@@ -139,8 +139,7 @@ def test_armed_twice_fires_once(client: Client, other: Client) -> None:
     assert client.events() == [(DATA, "/a")]
 
 
-def test_nobody_hears_of_an_acl(client: Client, other: Client) -> None:
-    """It changes no data and no list."""
+def test_set_acl_fires_no_watch(client: Client, other: Client) -> None:
     client.ok(create("/a"))
     client.ok(get("/a", watch=True))
     client.ok(children("/a", watch=True))
@@ -150,7 +149,6 @@ def test_nobody_hears_of_an_acl(client: Client, other: Client) -> None:
 
 
 def test_a_failed_write_fires_nothing(client: Client, other: Client) -> None:
-    """Nothing has changed."""
     client.ok(create("/a"))
     client.ok(get("/a", watch=True))
     client.ok(children("/a", watch=True))
@@ -159,8 +157,7 @@ def test_a_failed_write_fires_nothing(client: Client, other: Client) -> None:
     assert client.events() == []
 
 
-def test_every_client_has_its_own(client: Client, new: NewClient) -> None:
-    """What one has heard, another hears too."""
+def test_every_client_that_watches_a_node_gets_the_event(client: Client, new: NewClient) -> None:
     client.ok(create("/a"))
     many = [new() for _ in range(5)]
     for each in many:
@@ -173,8 +170,7 @@ def test_every_client_has_its_own(client: Client, new: NewClient) -> None:
 # --- order ----------------------------------------------------------------------------------------
 
 
-def test_an_event_comes_before_the_reply_to_its_own_write(client: Client) -> None:
-    """The writer is told that it changed before it is told that it has changed it."""
+def test_event_precedes_the_reply_to_the_write_that_caused_it(client: Client) -> None:
     client.ok(create("/a"))
     client.ok(get("/a", watch=True))
     (identity,) = client.send(put("/a", b"1"))
@@ -186,7 +182,6 @@ def test_an_event_comes_before_the_reply_to_its_own_write(client: Client) -> Non
 
 
 def test_events_and_replies_come_in_the_order_of_revisions(client: Client) -> None:
-    """Each event after the replies of earlier writes, before those of its own and later ones."""
     for path in ("/a", "/b", "/c"):
         client.ok(create(path))
     client.ok(watch("/b", PERSISTENT))
@@ -205,7 +200,6 @@ def test_events_and_replies_come_in_the_order_of_revisions(client: Client) -> No
 def test_an_event_comes_before_any_reply_that_shows_the_change(
     client: Client, other: Client
 ) -> None:
-    """Whoever has read the new value has heard of it before."""
     client.ok(create("/a", b"old"))
     client.ok(get("/a", watch=True))
     (identity,) = other.send(put("/a", b"new"))
@@ -221,7 +215,6 @@ def test_an_event_comes_before_any_reply_that_shows_the_change(
 
 
 def test_events_come_in_the_order_of_changes(client: Client, other: Client) -> None:
-    """Across watches and nodes."""
     client.ok(create("/r"))
     client.ok(watch("/r", RECURSIVE))
     ids = other.send(
@@ -236,8 +229,9 @@ def test_events_come_in_the_order_of_changes(client: Client, other: Client) -> N
     assert client.events() == expected
 
 
-def test_a_transactions_events_carry_its_revision(client: Client, other: Client) -> None:
-    """One event for each operation, in their order."""
+def test_events_of_a_transaction_are_in_operation_order_and_have_its_revision(
+    client: Client, other: Client
+) -> None:
     client.ok(create("/a"))
     client.ok(create("/b"))
     for path in ("/a", "/b", "/c"):
@@ -249,11 +243,12 @@ def test_a_transactions_events_carry_its_revision(client: Client, other: Client)
     assert {event.revision for event in heard} == {answer.revision}
 
 
-# --- watches that stay ----------------------------------------------------------------------------
+# --- persistent watches ---------------------------------------------------------------------------
 
 
-def test_a_persistent_watch_stays(client: Client, other: Client) -> None:
-    """It needs no node, and hears the node and its list until it is closed."""
+def test_persistent_watch_reports_node_and_child_changes_until_it_is_removed(
+    client: Client, other: Client
+) -> None:
     client.ok(watch("/a", PERSISTENT))
     for request in (
         create("/a"), put("/a", b"1"), put("/a", b"2"), create("/a/b"), put("/a/b", b"x"),
@@ -269,8 +264,9 @@ def test_a_persistent_watch_stays(client: Client, other: Client) -> None:
     assert client.events() == []
 
 
-def test_a_recursive_watch_hears_everything_below(client: Client, other: Client) -> None:
-    """Each node as itself, never as a list."""
+def test_recursive_watch_reports_the_whole_subtree_without_children_events(
+    client: Client, other: Client
+) -> None:
     client.ok(watch("/a", RECURSIVE))
     for request in (
         create("/ab"), create("/a"), create("/a/b"), create("/a/b/c"), put("/a/b/c", b"1"),
@@ -286,16 +282,16 @@ def test_a_recursive_watch_hears_everything_below(client: Client, other: Client)
     assert client.events() == []
 
 
-def test_the_whole_tree(client: Client, other: Client) -> None:
-    """Recursive at the root."""
+def test_recursive_watch_on_the_root_reports_descendants(client: Client, other: Client) -> None:
     client.ok(watch("/", RECURSIVE))
     other.ok(create("/a"))
     other.ok(create("/a/b"))
     assert client.events() == [(CREATED, "/a"), (CREATED, "/a/b")]
 
 
-def test_ephemerals_that_go_with_their_session_are_heard(client: Client, other: Client) -> None:
-    """One entry deletes them all: one revision."""
+def test_closing_a_session_fires_watches_on_its_ephemerals_at_one_revision(
+    client: Client, other: Client
+) -> None:
     client.ok(create("/a"))
     other.ok(create("/a/x", mode=EPHEMERAL))
     other.ok(create("/a/y", mode=EPHEMERAL))
@@ -309,11 +305,13 @@ def test_ephemerals_that_go_with_their_session_are_heard(client: Client, other: 
     assert {event.revision for event in heard} == {closed.revision}
 
 
-# --- who may hear ---------------------------------------------------------------------------------
+# --- permissions ----------------------------------------------------------------------------------
 
 
-def test_only_who_may_read_hears(client: Client, other: Client) -> None:
-    """READ is asked when the event is delivered, not when the watch is set."""
+def test_events_are_delivered_only_for_nodes_that_the_client_may_read(
+    client: Client, other: Client
+) -> None:
+    """READ is checked when the event is delivered, not when the watch is set."""
     client.ok(watch("/a", RECURSIVE))
     other.ok(rq.Auth("digest", b"alice:secret"))
     other.ok(create("/a"))
@@ -326,11 +324,12 @@ def test_only_who_may_read_hears(client: Client, other: Client) -> None:
     assert client.events() == [(DATA, "/a/own")]
 
 
-# --- the connection's end -------------------------------------------------------------------------
+# --- disconnects ----------------------------------------------------------------------------------
 
 
-def test_watches_go_with_their_connection(client: Client, connect: NewClient) -> None:
-    """The session lives on without them; the client arms them again."""
+def test_watches_are_dropped_on_disconnect_and_can_be_set_again(
+    client: Client, connect: NewClient
+) -> None:
     dropped = connect()
     opened = dropped.open()
     client.ok(create("/a"))

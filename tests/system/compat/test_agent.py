@@ -58,7 +58,7 @@ def files(release, tmp_path):
 
 @for_releases(lambda release: release.name != "0.1.0", sample=["0.2.0", "0.3.0", "0.4.0", NEWEST])
 def test_every_key_is_accepted(released_source, files):
-    """Both agents find the same tasks in a file that uses every key."""
+    """The released and the current agent find the same tasks in a file that uses every key."""
     (files / "credentials").write_text("digest:agent:secret\n")
     certificates = ("certs", "init", "--server", f"1={HOST}", "--client", "agent")
     released_source.output("-m", "coord", *certificates, cwd=files)

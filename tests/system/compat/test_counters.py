@@ -1,4 +1,4 @@
-"""Sequence numbers and versions at the ends of their 32 bits, before and from feature level 4."""
+"""Sequence numbers and versions at the 32-bit limits, below and from feature level 4."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ async def _numbers(client, parent):
 
 
 @for_releases(lambda release: release.name == "0.4.0")
-async def test_counters_follow_the_level(released_source, tmp_path):
-    """The release and the held server get the same results, so they can share a cluster."""
+async def test_sequence_numbers_wrap_as_in_the_release_until_the_upgrade_is_finalized(
+    released_source, tmp_path
+):
+    """A server held at the old feature level must match the release to share a cluster with it."""
     nodes = [node(path, created=2**31 - 2) for path in ("/early", "/late")]
     file = snapshot(tmp_path, 9, *nodes, node("/busy", version=-2))
     results = []
@@ -46,7 +48,9 @@ async def test_counters_follow_the_level(released_source, tmp_path):
 
 
 @for_releases(lambda release: release.name == "0.5.0")
-async def test_counters_of_level_4_continue(released_source, tmp_path):
+async def test_counters_beyond_32_bits_continue_after_an_upgrade_or_a_restore(
+    released_source, tmp_path
+):
     """The release leaves such counters in its tree, its snapshot, its log and its backup."""
     file = snapshot(tmp_path, 9, node("/ids", created=2**31 - 2), node("/busy", version=-2))
     backup = ("-m", "coord", "backup", tmp_path / "backup")

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.integration
 
 
 @for_cases("ending", {"stopped": [NEWEST], "killed": ALL})
-async def test_data_directory_opens(release, ending, tmp_path):
+async def test_data_directory_of_a_release_opens_with_the_same_contents(release, ending, tmp_path):
     """Znodes, stats, ACLs, history, sessions and accounts are unchanged, and writes succeed.
 
     A server rebuilds the tree of a copied directory from snapshot and log. ``test_upgrade.py``
@@ -66,7 +66,9 @@ async def test_data_directory_opens(release, ending, tmp_path):
 @pytest.mark.needs("krb5kdc", "gssapi")
 @for_upgrades(lambda release: release.feature_level >= 3)
 async def test_kerberos_user_keeps_its_role(release, tmp_path):
-    """The user has no password in the data of 0.3.0. Later, it has one and has opted in."""
+    """In the data of 0.3.0 the user has no password. In later releases it has a password and has
+    opted in to Kerberos logins.
+    """
     with (
         contents_level_3.running_realm(tmp_path / "realm") as (realm, settings),
         Server(tmp_path / "data", settings=settings) as server,
@@ -151,7 +153,7 @@ async def test_exported_file_is_imported(release, tmp_path):
 
 @for_releases(lambda release: release.feature_level >= 6, sample=[NEWEST])
 def test_imported_users_log_in(release, released_source, tmp_path):
-    """The release's import has put the accounts in the log, and no server has applied them yet."""
+    """The release's import wrote the accounts to the log, and no server has applied them yet."""
     release.decompress("export.gz", tmp_path / "export")
     (tmp_path / "jaas.conf").write_text(contents_level_6.JAAS)
     with Server(tmp_path / "data") as server:
@@ -164,7 +166,7 @@ def test_imported_users_log_in(release, released_source, tmp_path):
 
 @for_releases(lambda release: (release.directory / "readable.json.gz").exists())
 async def test_readable_export_is_loaded(release, tmp_path):
-    """Values, ACLs, types and sequence counters arrive, and an excluded znode is not deleted."""
+    """Values, ACLs, types and sequence counters are kept, and an excluded znode is not deleted."""
     file = release.directory / "readable.json.gz"
     with Server(tmp_path / "data") as server:
         server.serve(CURRENT)

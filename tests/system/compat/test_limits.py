@@ -31,8 +31,7 @@ def server(tmp_path_factory):
         yield server
 
 
-async def test_native_limits(server):
-    """The largest value and transaction, and a full window of unacknowledged writes."""
+async def test_largest_native_value_transaction_and_write_pipeline_are_accepted(server):
     async with connect(server.client, client_name="n" * 256) as client:
         await client.create("/native", b"x" * (MIB - 1))
         assert len((await client.get("/native")).data) == MIB - 1
@@ -44,8 +43,7 @@ async def test_native_limits(server):
         assert (await client.get("/native")).stat.version == 256
 
 
-def test_zookeeper_limits(server):
-    """The largest value, path and ACL, and the most operations and identities."""
+def test_largest_zookeeper_value_path_acl_multi_and_identity_count_are_accepted(server):
     addresses = (f"1.{n // 1_681}.{n // 41 % 41}.{n % 41}" for n in range(65_535))
     acl = [*OPEN, *([READ, "ip", address] for address in addresses)]
     znodes = [("/value", value_in_parts(16), OPEN), ("/" + "p" * (MIB - 1), "", OPEN)]
@@ -62,8 +60,7 @@ def test_zookeeper_limits(server):
             assert wire.call("auth", {"scheme": "digest", "credential": credential}).err == 0
 
 
-def test_http_request_limits(server):
-    """The longest request line, the largest body and value, and the most parents."""
+def test_largest_http_request_line_body_value_and_parent_count_are_accepted(server):
     body = json.dumps({"value": "x" * (MIB - 1)}).ljust(2 * MIB)
     headers = {"Content-Type": "application/json", "X-Padding": "x" * 8_000}
     path = "/v1/nodes/" + "h" * (255 * KIB)
@@ -73,8 +70,7 @@ def test_http_request_limits(server):
     server.http("POST", "/v1/nodes" + "/d" * 101, json={"make_parents": True})
 
 
-def test_http_connection_limits(server):
-    """A server holds 256 connections, of which 128 are watches."""
+def test_server_accepts_256_http_connections_of_which_128_are_watches(server):
     with contextlib.ExitStack() as stack:
         for number in range(256):
             connection = http.client.HTTPConnection(server.http_address, timeout=60)

@@ -86,7 +86,9 @@ def join_as_released(client, path):
 @for_releases(lambda release: release.name == "0.1.0")  # Later clients recreate the path.
 @pytest.mark.parametrize("step", ["join", "wait_first"])
 async def test_released_client_acquires_a_lock_that_became_unused(released_source, sweeping, step):
-    """Its session expires before or after it joins the queue. The parent is a lock path too."""
+    """The client's session expires before or after it joins the queue, so that the leader can
+    delete the unused lock path. The parent is a lock path too.
+    """
     async with connect(sweeping.hosts) as client:
         async with Lock(client, "/l"), Lock(client, "/l/lock") as hold:
             arguments = (COMPAT / "paused_contender.py", sweeping.hosts, step)
@@ -103,7 +105,9 @@ async def test_released_client_acquires_a_lock_that_became_unused(released_sourc
 
 
 @pytest.mark.parametrize("order", ["deletion first", "deletion last", "batch lost"])
-async def test_contender_races_with_the_deletion(sweeping, monkeypatch, order):
+async def test_contender_joins_while_the_unused_lock_path_is_being_deleted(
+    sweeping, monkeypatch, order
+):
     """The server still sees the path when it accepts the contender."""
     scan, flush, delayed = LockPathSweeper.deletions, Forwarder.flush, []
     loop, found = asyncio.get_running_loop(), asyncio.Event()
@@ -131,8 +135,8 @@ async def test_contender_races_with_the_deletion(sweeping, monkeypatch, order):
         assert (await client.get_acl("/l/lock"))[0] == (await client.get_acl("/l"))[0]
 
 
-async def test_other_creates_do_not_restore_or_keep_a_path(sweeping):
-    """It takes a permitted contender, and a path that the leader deleted."""
+async def test_only_a_permitted_contender_recreates_a_lock_path_that_the_leader_deleted(sweeping):
+    """A create that the ACL rejects also does not keep an unused path from being deleted."""
     async with connect(sweeping.hosts) as client:
         await use_until_deleted(client, "/frozen/lock")
         with pytest.raises(NoNodeError):

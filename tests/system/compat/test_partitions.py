@@ -33,8 +33,9 @@ asyncio.run(main())
 
 
 @for_releases(lambda release: release.name != "0.1.0", sample=[NEWEST])
-async def test_released_member_accepts_offered_partitions(released_source, tmp_path):
-    """It gives half of its partitions to a member whose work always fails, and gets all back."""
+async def test_released_member_takes_partitions_back_from_a_member_whose_work_fails(
+    released_source, tmp_path
+):
     running = set()
 
     async def fail(_partition):

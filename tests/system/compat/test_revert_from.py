@@ -13,8 +13,7 @@ from coord.cli.data.revert.files import read_subtree
 pytestmark = pytest.mark.slow
 
 
-def test_persistent_znodes_are_read(release):
-    """With the values and ACLs that the release itself served."""
+def test_persistent_znodes_are_read_with_the_values_and_acls_of_the_release(release):
     expected = release.read("backup.json.gz")
     for file in (release.directory / "backup.gz", *release.directory.glob("export.gz")):
         with click.Context(click.Command("revert")):

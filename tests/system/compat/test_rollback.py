@@ -1,4 +1,4 @@
-"""On later data, a release either runs with nothing lost, or refuses it and harms nothing."""
+"""An older release either runs on newer data without loss, or refuses it without damaging it."""
 
 from __future__ import annotations
 
@@ -76,8 +76,12 @@ async def roll_back(server, release, source):
 
 @for_cases("end", {"stop": [OLDEST], "kill": [NEWEST], "reboot": ["0.2.0", BEFORE_LEVEL]})
 @pytest.mark.timeout(120)
-async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path):
-    """After a crash, 0.2.0 replayed a lock waiter as a failed write, and lost the guarded one."""
+async def test_rollback_after_an_upgrade_runs_or_is_refused_without_losing_writes(
+    release, released_source, end, tmp_path
+):
+    """If 0.2.0 started after a crash, it would replay a lock waiter's create as a failed write and
+    lose the write that the lock guards.
+    """
     with Server(tmp_path / "data") as server:
         server.serve(released_source)
         server.stop()
@@ -93,8 +97,12 @@ async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path
 
 
 @for_cases("origin", {"founded": [NEWEST], "restored": [OLDEST], "imported": [BEFORE_LEVEL]})
-async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_path):
-    """A restored or imported directory has its level in the first snapshot, and not in the log."""
+async def test_rollback_of_a_new_cluster_runs_or_is_refused_without_losing_writes(
+    release, released_source, origin, tmp_path
+):
+    """A restored or imported directory has its feature level in the first snapshot, not
+    in the log.
+    """
     with Server(tmp_path / "data") as server:
         if origin == "restored":
             releases()[-1].decompress("backup.gz", tmp_path / "file")
@@ -113,11 +121,12 @@ async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_p
 
 @for_releases(lambda release: release.name == "0.2.0")
 @pytest.mark.parametrize("is_misapplied", [False, True])
-async def test_data_that_0_3_left_after_a_crash(
+async def test_release_0_2_refuses_data_of_0_3_once_the_current_version_has_run_on_it(
     release, released_source, is_misapplied, tmp_path, tmp_path_factory
 ):
-    """Its log has no barrier, so a snapshot must keep 0.2.0 out. If 0.2.0 has already replayed the
-    log, the lost write returns."""
+    """A log of 0.3.0 has no barrier entry at which 0.2.0 would stop, so a snapshot must stop it. If
+    0.2.0 has already replayed the log and lost a write, the current version recovers it.
+    """
     with Server(tmp_path / "data") as server:
         server.serve(source_of("0.3.0", tmp_path_factory))
         await write(server, level=3)
@@ -136,9 +145,13 @@ async def test_data_that_0_3_left_after_a_crash(
 
 
 @for_releases(lambda release: release.feature_level < FEATURE_LEVEL, sample=[BEFORE_LEVEL])
-async def test_rollback_of_followers(release, released_source, tmp_path):
-    """One server cannot replay its log without a leader. The others refuse it, and ``coord status``
-    says why. A majority of old servers can, and stops at the barrier."""
+async def test_servers_rolled_back_below_the_feature_level_are_rejected_or_exit(
+    release, released_source, tmp_path
+):
+    """A single old server cannot replay its log without a leader. The others reject it, and ``coord
+    status`` reports why. A majority of old servers can replay the log, and exits at the barrier
+    entry that precedes the new level.
+    """
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]
         first, second, third = servers

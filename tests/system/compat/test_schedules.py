@@ -1,4 +1,4 @@
-"""Released hosts and today's share a scheduled job, and each reads what the other has stored."""
+"""Released and current hosts share a scheduled job, and each reads the other's stored history."""
 
 from __future__ import annotations
 
@@ -107,8 +107,7 @@ def succeeded_on(*hosts):
 
 
 @for_releases(lambda release: release.name in RELEASES, sample=["0.5.0"])
-def test_upgrade_and_rollback(job):
-    """No run starts twice or goes unrecorded, and no stored entry is lost or changed."""
+def test_upgrade_and_rollback_keep_the_history_and_start_no_run_twice(job):
     with job.host("old"):
         job.wait_more(2, succeeded_on("old"))
     job.lengthen_history(900)
@@ -136,7 +135,9 @@ def test_upgrade_and_rollback(job):
 @for_releases(lambda release: release.name in RELEASES, sample=["0.5.0"])
 @pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")])
 def test_an_active_run_blocks_the_other_version(job, first, second):
-    """The second host has joined once it has stored its way of writing the schedule."""
+    """The second host spells the schedule differently, so that the test can see when it
+    has joined.
+    """
     with job.host(first, then="while test ! -e go; do sleep 0.1; done"):
         try:
             wait_until(job.journal.read_text, within_s=HANG_AFTER_S)
@@ -156,8 +157,8 @@ def test_an_active_run_blocks_the_other_version(job, first, second):
 
 
 @for_releases(lambda release: release.name in RELEASES, sample=["0.4.0"])
-def test_a_request_needs_a_new_host(job):
-    """A released host ignores it, and goes on after another has answered one."""
+def test_run_now_is_ignored_by_a_released_host_and_run_by_a_current_one(job):
+    """The released host can still read the history and run the job afterwards."""
     with job.host("old", "@yearly"):
         wait_until(lambda: job.client.exists("/job/clock"), within_s=HANG_AFTER_S)
         wait_until(lambda: job.client.get("/job/history").data, within_s=HANG_AFTER_S)

@@ -86,7 +86,9 @@ def test_comparison_lets_an_argument_take_more_values(was, now, is_break):
 
 
 def test_a_new_name_in_the_model_is_pinned_only_if_it_is_documented():
-    """Names that an earlier release promised stay, so a raised limit is still recorded."""
+    """Names that an earlier release pinned stay pinned, so that a raised limit is still
+    recorded.
+    """
     reference = "<!-- generated: python coord.model.errors.NewError() coord.model.acl.New -->"
     kept = ["coord.model.errors:NewError", "coord.model.acl:New.check", "coord.model.acl:Old"]
     kept.append("coord_client:Anything")
@@ -95,7 +97,7 @@ def test_a_new_name_in_the_model_is_pinned_only_if_it_is_documented():
     assert list(found) == kept
 
 
-def test_what_the_reference_hides_of_the_client_is_not_pinned():
+def test_client_names_hidden_from_the_reference_are_not_pinned():
     """Private members, helpers and the constructors of returned classes may change."""
     reference = "<!-- generated: python coord_client.Hold() -work coord_client.Lock -->"
     kept = {"coord_client:Hold.token": {}, "coord_client:Lock.__init__": {}}
@@ -122,5 +124,5 @@ class _Marked:
 
 
 def test_every_kind_of_member_can_be_marked_as_private():
-    """The mark of a class attribute, such as ``CoordError.cause``, was overlooked."""
+    """This includes class attributes such as ``CoordError.cause``."""
     assert private_members(_Marked) == {"of_class", "of_instance", "method"}

@@ -95,7 +95,7 @@ async def _take_lock(process):
     {"client": [OLDEST, NEWEST], "server": [OLDEST, NEWEST], "program only": RELEASE_OF.values()},
 )
 async def test_released_program_runs(release, released_source, released, tmp_path):
-    """The applications and a released example run whichever side is upgraded first."""
+    """Programs written against a release run whether the client or the server is upgraded first."""
     client = released_source if released == "client" else CURRENT
     with Server(tmp_path / "data") as server:
         server.serve(released_source if released == "server" else CURRENT)
@@ -109,8 +109,9 @@ async def test_released_program_runs(release, released_source, released, tmp_pat
 async def test_rolling_upgrade(release, released_source, tmp_path):
     """Under load, replicas stay equal and sessions stay open under leaders of either version.
 
-    One server holds the feature level, so all can return to the release after all were upgraded.
-    Once the second upgrade is finalized, none can, unless the release has the current level.
+    One server holds back the feature level, so all servers can be downgraded after the first
+    upgrade. After the second upgrade is finalized, a downgrade is refused unless the release has
+    the current level.
     """
     has_level_2, level_rises = release.feature_level >= 2, release.feature_level < FEATURE_LEVEL
     with contextlib.ExitStack() as stack:

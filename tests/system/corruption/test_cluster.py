@@ -1,4 +1,4 @@
-"""One of three real nodes is damaged: it says what, its peers go on, and they heal it."""
+"""File corruption on one of three real servers is reported and repaired without losing writes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ PAGE = 4096
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[BusyCluster]:
-    """Three busy nodes that read everything on their disks again once a second."""
+    """Three servers under load that scrub their data once a second."""
     made = BusyCluster(tmp_path, "storage.scrub_interval_ms=1s")
     try:
         await made.start()
@@ -46,8 +46,9 @@ def data_of(cluster: BusyCluster, number: int, part: str) -> Path:
 
 
 def scribble(path: Path, page: int | None = None) -> None:
-    """Somebody else's bytes in the records: of one page, or of every page behind the meta pages.
-    What a page says of itself stays."""
+    """Overwrite records in one page, or in every page after the meta pages. Page headers
+    are kept.
+    """
     pages = range(2, path.stat().st_size // PAGE) if page is None else [page]
     with path.open("r+b") as file:
         for number in pages:
@@ -56,7 +57,7 @@ def scribble(path: Path, page: int | None = None) -> None:
 
 
 async def repair(cluster: BusyCluster, number: int, *flags: str) -> tuple[int, dict[str, Any]]:
-    """``coord repair`` on a node's directory; exit code and what it says."""
+    """Run ``coord repair`` on a server's directory and return the exit code and the output."""
     others = ",".join(n.client for n in cluster.nodes.nodes.values() if n.id != number)
     command = ["repair", "--dir", str(cluster.nodes[number].directory), "--hosts", others, "--json"]
     child = await asyncio.create_subprocess_exec(
@@ -72,14 +73,17 @@ async def repair(cluster: BusyCluster, number: int, *flags: str) -> tuple[int, d
 
 
 async def start_and_refuse(cluster: BusyCluster, number: int) -> str:
-    """Start a node whose log is damaged; the end of what it says."""
+    """Start a server whose log is damaged, and return the last lines that it logs before
+    it exits.
+    """
     cluster.start_node(number)
     assert await cluster.exit_of(number) == STORAGE
     return "\n".join(cluster.nodes[number].log().splitlines()[-2:])
 
 
-async def test_a_log_damaged_while_the_node_was_down(cluster: BusyCluster) -> None:
-    """It does not start, today or tomorrow; the command that it names heals it."""
+async def test_server_with_a_damaged_log_refuses_to_start_until_coord_repair_is_run(
+    cluster: BusyCluster,
+) -> None:
     struck = await cluster.leader() % 3 + 1
     cluster.nodes[struck].kill()
     scribble(data_of(cluster, struck, "log"))
@@ -101,8 +105,9 @@ async def test_a_log_damaged_while_the_node_was_down(cluster: BusyCluster) -> No
 
 
 @pytest.mark.exhaustive
-async def test_a_log_damaged_below_the_leader(cluster: BusyCluster) -> None:
-    """The scrub, or whatever reads it first, ends the leader; another one goes on."""
+async def test_running_leader_exits_when_its_log_is_damaged_and_rejoins_after_repair(
+    cluster: BusyCluster,
+) -> None:
     leader = await cluster.leader()
     scribble(data_of(cluster, leader, "log"))
     assert await cluster.exit_of(leader) == STORAGE
@@ -116,8 +121,9 @@ async def test_a_log_damaged_below_the_leader(cluster: BusyCluster) -> None:
     await voters(cluster, 3)
 
 
-async def test_a_tree_damaged_below_a_node_is_built_anew(cluster: BusyCluster) -> None:
-    """The node ends and says why; the next start needs nobody."""
+async def test_server_exits_when_its_tree_is_damaged_and_rebuilds_it_on_restart(
+    cluster: BusyCluster,
+) -> None:
     struck = await cluster.leader()
     scribble(data_of(cluster, struck, "tree-*"))
     assert await cluster.exit_of(struck) == STORAGE
@@ -129,8 +135,10 @@ async def test_a_tree_damaged_below_a_node_is_built_anew(cluster: BusyCluster) -
 
 
 @pytest.mark.exhaustive
-async def test_a_node_ended_by_a_signal_invalidates_its_tree(cluster: BusyCluster) -> None:
-    """The end of the mapped file is gone: reading it is fatal, and the next start knows."""
+async def test_server_dies_when_its_tree_file_is_truncated_and_rebuilds_it_on_restart(
+    cluster: BusyCluster,
+) -> None:
+    """The file is memory-mapped, so reading the missing part can kill the process with a signal."""
     struck = await cluster.leader() % 3 + 1
     os.truncate(data_of(cluster, struck, "tree-*"), 2 * PAGE)
     code = await cluster.exit_of(struck)
@@ -141,7 +149,6 @@ async def test_a_node_ended_by_a_signal_invalidates_its_tree(cluster: BusyCluste
 
 
 async def test_a_damaged_snapshot_is_replaced(cluster: BusyCluster) -> None:
-    """Nobody is sent it any more; the node goes on."""
     struck = await cluster.leader()
     async with connect(cluster.nodes[struck].client, session=False) as client:
         await client.admin.snapshot(PATIENCE_S)
@@ -154,8 +161,9 @@ async def test_a_damaged_snapshot_is_replaced(cluster: BusyCluster) -> None:
     await cluster.audit()
 
 
-async def test_a_lost_directory_is_kept_while_the_peers_need_it(cluster: BusyCluster) -> None:
-    """Without a majority elsewhere nothing is cleared."""
+async def test_repair_keeps_a_damaged_log_unless_the_other_servers_have_a_quorum(
+    cluster: BusyCluster,
+) -> None:
     struck = await cluster.leader()
     other = struck % 3 + 1
     for number in (struck, other):
@@ -174,7 +182,7 @@ async def test_a_lost_directory_is_kept_while_the_peers_need_it(cluster: BusyClu
 
 
 async def voters(cluster: BusyCluster, count: int) -> None:
-    """Wait until so many members vote: a healed node gets its vote back by itself."""
+    """Wait until ``count`` members are voters. A repaired server is promoted automatically."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             status = await cluster.status(await cluster.leader())

@@ -1,4 +1,4 @@
-"""Random damage to one member's files: right answers, an exact refusal, or a tree built anew."""
+"""After random file damage, a server answers correctly, refuses to run, or rebuilds its tree."""
 
 from __future__ import annotations
 
@@ -16,15 +16,16 @@ from tests.system.corruption.trial import ENDING_WORKER, UNCHECKED_WORKER, WORKE
 pytestmark = [pytest.mark.timeout(600)]
 
 TRIALS = 51
-"""Three of each kind, node down and up. ``make damage`` runs a thousand and more."""
+"""Three trials of each kind, on a stopped and a running server. ``make damage`` runs over 1,000."""
 OFF = 12
 SEED = 1
 
 
 @pytest.mark.slow
-def test_damage_is_met_as_promised() -> None:
-    """Every file and every kind, node down and up. No answer is wrong, no node goes on with
-    a damaged log, every refusal names what is damaged."""
+def test_random_damage_is_harmless_or_causes_a_refusal_or_a_rebuild() -> None:
+    """Files are damaged while the server is stopped and while it runs. No answer may be wrong, no
+    server may continue with a damaged log, and every refusal must name the damaged file.
+    """
     with scratch_directory() as directory:
         tally = campaign.run(directory, TRIALS, SEED)
     assert [(str(o.damage), o.mode, o.path, o.problem) for o in tally.problems] == []
@@ -34,13 +35,13 @@ def test_damage_is_met_as_promised() -> None:
 
 
 class _Wrong(Exception):  # noqa: N818 - what the control waits for
-    """An answer that no check has stopped."""
+    """Raised when a trial gets a wrong answer."""
 
 
 @pytest.mark.uncompiled
 @pytest.mark.exhaustive  # One of its trials spins until the time limit.
 def test_without_checks_the_trials_find_wrong_answers(monkeypatch) -> None:
-    """The control: a store that believes what it reads is caught."""
+    """This negative control shows that the trials detect a store that does not verify its data."""
     # Without checks, some damage makes the store hang. That is not the outcome sought here.
     monkeypatch.setattr("tests.system.corruption.trial.PATIENCE_S", 10.0)
 
@@ -53,7 +54,7 @@ def test_without_checks_the_trials_find_wrong_answers(monkeypatch) -> None:
 
 
 def off_trials(worker: str) -> list[Outcome]:
-    """What becomes of nodes that lost power, and a commit in front of the newest."""
+    """Run trials in which a server loses power and a commit before the newest one is damaged."""
     with scratch_directory() as directory:
         trials = Trials(make_specimen(directory / "specimen"), directory / "trial", worker)
         with closing(trials):
@@ -62,8 +63,8 @@ def off_trials(worker: str) -> list[Outcome]:
 
 
 @pytest.mark.slow
-def test_a_damaged_commit_is_not_the_end_of_the_log() -> None:
-    """Though nothing else says after a power loss where the log ended."""
+def test_damaged_commit_is_not_mistaken_for_the_end_of_the_log() -> None:
+    """After a power loss, no other record shows where the log ended."""
     outcomes = off_trials(WORKER)
     assert [outcome.problem for outcome in outcomes if outcome.problem] == []
     assert "refused" in {outcome.end for outcome in outcomes}
@@ -71,16 +72,16 @@ def test_a_damaged_commit_is_not_the_end_of_the_log() -> None:
 
 @pytest.mark.slow
 @pytest.mark.uncompiled
-def test_a_log_that_ends_at_the_damage_is_noticed() -> None:
-    """The control: a store that takes what it can read for all there was has lost a write."""
+def test_trials_detect_a_store_that_truncates_its_log_at_a_damaged_commit() -> None:
+    """This is the negative control for the previous test."""
     problems = [outcome.problem for outcome in off_trials(ENDING_WORKER)]
     assert any(problem.startswith("wrong: the log ends at ") for problem in problems)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_damage_is_decided_by_its_seed(kind: str) -> None:
-    """The same seed does the same, so that a trial can be looked into again."""
+def test_same_seed_causes_the_same_damage(kind: str) -> None:
+    """A failed trial must be reproducible."""
     with scratch_directory() as directory:
         specimen = make_specimen(directory / "specimen")
         name = f"log/{DATA_FILE}"

@@ -1,7 +1,6 @@
-"""Recorded members and servers after a power loss; and that the suite sees what is broken.
+"""Recovery from the disk images that a simulated power loss can leave, and negative controls.
 
-``python -m tests.system.crash --images 5200 --serve 102`` opens as many as continuous integration
-does.
+``python -m tests.system.crash --images 5200 --serve 102`` opens as many images as CI does.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from tests.system.crash.replay import Replay, record
 from tests.system.crash.serving import record_serving, serve_images
 
 IMAGES = 20
-"""Of each workload, here."""
+"""The number of images that these tests open for each workload."""
 THEMES = (
     "bootstrap",
     "grouped_by_a_thread",
@@ -69,10 +68,9 @@ def boot(work_dir: Path) -> AnotherBoot:
 
 
 @pytest.mark.parametrize("name", THEMES)
-def test_nothing_acknowledged_is_lost(
+def test_store_opens_on_each_crash_image_with_all_acknowledged_writes(
     name: str, work_dir: Path, library: Path, boot: AnotherBoot
 ) -> None:
-    """Whatever the disk holds after the crash, the store opens on it and holds what it promised."""
     record(name, work_dir / name, library)
 
     findings = Replay(name, work_dir / name, boot, IMAGES, SEED).run(lambda: None)
@@ -82,18 +80,18 @@ def test_nothing_acknowledged_is_lost(
 
 
 @pytest.mark.parametrize("name", CONTROLS)
-def test_a_broken_store_is_noticed(
+def test_crash_check_detects_a_store_with_a_safeguard_removed(
     name: str, work_dir: Path, library: Path, boot: AnotherBoot
 ) -> None:
-    """Without one of its safeguards the store loses something, and the judge says so."""
     problems = catch_control(name, work_dir, library, boot, SEED)
 
     assert problems
     assert all(": crash/" in problem for problem in problems)
 
 
-def test_a_server_keeps_its_word(work_dir: Path, library: Path, boot: AnotherBoot) -> None:
-    """Started on what a crash left, it serves all that clients had been told."""
+def test_server_started_on_a_crash_image_serves_all_acknowledged_writes(
+    work_dir: Path, library: Path, boot: AnotherBoot
+) -> None:
     name = "serve_restarts"
     recording, server = record_serving(name, work_dir / name, library)
 

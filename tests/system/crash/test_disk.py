@@ -1,4 +1,4 @@
-"""The model of a disk, on traces written by hand: what a crash may leave, and what it may not."""
+"""The disk model on handwritten traces: which disk images a crash can leave."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def page(letter: str) -> bytes:
 
 
 def with_log(*records: Record) -> Disk:
-    """A disk with an empty log whose name is durable, then these."""
+    """A disk with an empty log whose name is durable, to which the records are then applied."""
     disk = Disk(ROOT_INODE)
     for one in (
         record(DIRECTORY_MADE, "log", DIRECTORY),
@@ -78,7 +78,7 @@ def synced(path: str = LOG, inode: int = FILE) -> tuple[Record, Record]:
 
 
 def images(disk: Disk) -> list[Image]:
-    """Every combination of what matters."""
+    """Every image that a crash can leave, without torn pages."""
     pending, rng = pending_of(disk), random.Random(1)
     return [image(disk, pending, one, rng, torn=False) for one in choices(pending, rng)]
 
@@ -103,8 +103,7 @@ def logs(disk: Disk) -> set[bytes]:
     return {log.rstrip(b"\0") for log in found if log is not None}
 
 
-def test_pages_that_were_not_synced_are_there_in_any_combination() -> None:
-    """Two of them: four images, the second one may be there without the first."""
+def test_unsynced_pages_survive_a_crash_in_any_combination() -> None:
     disk = with_log(written(0, page("a")), *synced(), written(0, page("b") + page("c")))
 
     assert logs(disk) == {
@@ -116,7 +115,6 @@ def test_pages_that_were_not_synced_are_there_in_any_combination() -> None:
 
 
 def test_a_page_may_be_in_any_version_it_has_had_since_the_last_sync() -> None:
-    """But not in one that a sync has replaced."""
     disk = with_log(
         written(0, page("a")), written(0, page("b")), *synced(), written(0, page("c")),
         written(0, page("d")),
@@ -125,31 +123,27 @@ def test_a_page_may_be_in_any_version_it_has_had_since_the_last_sync() -> None:
     assert logs(disk) == {page("b"), page("c"), page("d")}
 
 
-def test_a_sync_covers_what_was_written_before_it_began() -> None:
-    """A write between its beginning and its end may still be lost."""
+def test_write_made_during_a_sync_may_be_lost() -> None:
     begun, ended = synced()
     disk = with_log(written(0, page("a")), begun, written(0, page("b")), ended)
 
     assert logs(disk) == {page("a"), page("b")}
 
 
-def test_a_sync_that_has_not_ended_covers_nothing() -> None:
-    """Its beginning changes nothing."""
+def test_unfinished_sync_makes_nothing_durable() -> None:
     disk = with_log(written(0, page("a")), synced()[0])
 
     assert logs(disk) == {b"", page("a")}
 
 
-def test_a_synchronous_write_makes_its_own_pages_durable() -> None:
-    """And no others."""
+def test_synchronous_write_makes_only_the_written_pages_durable() -> None:
     disk = with_log(written(PAGE, page("b")), written(10, b"meta"))
     disk.settle()
 
     assert logs(disk) == {bytes(10) + b"meta", bytes(10) + b"meta" + bytes(PAGE - 14) + page("b")}
 
 
-def test_a_part_of_a_page_is_written_into_what_the_process_sees() -> None:
-    """The newest version, not the durable one."""
+def test_partial_write_modifies_the_newest_version_of_the_page() -> None:
     disk = with_log(written(0, page("a")), *synced(), written(0, b"b" * 10), written(20, b"c"))
 
     newest = b"b" * 10 + b"a" * 10 + b"c" + b"a" * (PAGE - 21)
@@ -157,8 +151,7 @@ def test_a_part_of_a_page_is_written_into_what_the_process_sees() -> None:
     assert log_of(whole(disk)) == newest
 
 
-def test_what_was_truncated_may_come_back() -> None:
-    """Until the file is synced."""
+def test_truncation_may_be_undone_until_the_file_is_synced() -> None:
     disk = with_log(written(0, page("a")), *synced(), record(TRUNCATED, LOG, FILE, 100))
     assert logs(disk) == {page("a"), b"a" * 100}
     for one in synced():
@@ -166,9 +159,7 @@ def test_what_was_truncated_may_come_back() -> None:
     assert logs(disk) == {b"a" * 100}
 
 
-def test_names_reach_the_disk_in_order_and_with_a_sync_of_their_directory() -> None:
-    """A file that is synced, in a directory that is not, may be lost; a rename shows either
-    name."""
+def test_creates_and_renames_are_durable_only_after_a_directory_sync() -> None:
     disk = Disk(ROOT_INODE)
     for one in (
         record(DIRECTORY_MADE, "log.new", DIRECTORY),
@@ -190,16 +181,14 @@ def test_names_reach_the_disk_in_order_and_with_a_sync_of_their_directory() -> N
     assert {frozenset(one.names) for one in images(disk)} == {frozenset({"log", "log/data.mdb"})}
 
 
-def test_a_removed_file_may_come_back() -> None:
-    """With all that was durable in it."""
+def test_unlinked_file_may_reappear_with_its_synced_content() -> None:
     disk = with_log(written(0, page("a")), *synced(), record(UNLINKED, LOG))
 
     assert {log_of(one) for one in images(disk)} == {None, page("a")}
     assert log_of(whole(disk)) is None
 
 
-def test_a_page_is_torn_at_sectors() -> None:
-    """Each sector is in one version or the other."""
+def test_each_sector_of_a_torn_page_is_entirely_old_or_new() -> None:
     disk = with_log(written(0, page("a")), *synced(), written(0, page("b")))
     pending = pending_of(disk)
 
@@ -213,8 +202,7 @@ def test_a_page_is_torn_at_sectors() -> None:
         assert {log[at : at + 512] for at in range(0, PAGE, 512)} <= {b"a" * 512, b"b" * 512}
 
 
-def test_equal_content_has_one_print() -> None:
-    """However it came about; other content, and other names, have another."""
+def test_images_have_the_same_fingerprint_only_if_their_content_is_equal() -> None:
     direct = with_log(written(0, page("b")), *synced())
     detour = with_log(written(0, page("a")), *synced(), written(0, page("b")))
     other = with_log(written(0, page("c")), *synced())
@@ -253,9 +241,7 @@ os.truncate(fd, 100)
 
 
 @pytest.mark.needs("gcc")
-def test_the_recorder_sees_everything_a_process_does(tmp_path: Path) -> None:
-    """Writes of all kinds, syncs, names, stores to a small mapping: replayed to the end, the disk
-    is what the directory is."""
+def test_replaying_a_recorded_trace_reproduces_the_directory(tmp_path: Path) -> None:
     recording = Recording(tmp_path / "place")
     extra = recording.environment(build(tmp_path))
     command = [sys.executable, "-c", PROGRAM, str(recording.root)]
@@ -277,15 +263,14 @@ def test_the_recorder_sees_everything_a_process_does(tmp_path: Path) -> None:
     materialise(last, copy, recording.vault)
     for name in ("log/data.mdb", "flat"):
         assert (copy / name).read_bytes() == (recording.root / name).read_bytes()
-        # Under its own inode, so the copy is the recorded file by now.
+        # The image reuses the inode, so the copy and the recorded file are now the same file.
         assert (copy / name).stat().st_ino == (recording.root / name).stat().st_ino
     data = next(r for r in recording.records() if r.what == WRITTEN and r.is_durable)
     assert (data.offset, data.data) == (16, b"meta")
 
 
 @pytest.mark.needs("gcc")
-def test_only_what_lies_below_the_root_is_recorded(tmp_path: Path) -> None:
-    """Other files of the process pass unseen."""
+def test_files_outside_the_root_are_not_recorded(tmp_path: Path) -> None:
     recording = Recording(tmp_path / "place")
     extra = recording.environment(build(tmp_path))
     program = "import sys; open(sys.argv[1] + '/other', 'w').write('x')"
@@ -295,8 +280,7 @@ def test_only_what_lies_below_the_root_is_recorded(tmp_path: Path) -> None:
     assert list(recording.records()) == []
 
 
-def test_images_are_a_function_of_the_seed() -> None:
-    """The same ones, in the same order, for the same seed; enough of them for any quota."""
+def test_sampled_images_are_determined_by_the_seed_and_mostly_distinct() -> None:
     numbers = struct.pack("<64B", *range(64))
     many = [written(at * PAGE, numbers * (PAGE // 64)) for at in range(12)]
     disk = with_log(*many)

@@ -1,4 +1,4 @@
-"""The oracle on logs that are wrong in one way: each is named."""
+"""The oracle that decides whether a log is a valid result of a crash."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ BOOTSTRAP = {
 
 
 def written(count: int) -> RaftLog:
-    """A real log, founded, after so many of the writes."""
+    """A real, bootstrapped log after the first ``count`` writes."""
     log = RaftLog(memory_log_env())
     first = LogSlice(Index(1), Term(1), EntryKind.CONFIG, [MEMBERS.encode()])
     log.bootstrap(CLUSTER, first, MEMBERS)
@@ -61,45 +61,42 @@ def written(count: int) -> RaftLog:
 
 
 def oracle_after(count: int, durable: int) -> tuple[Oracle, Promise]:
-    """An oracle that was told of founding and so many writes, so many of all of them durable."""
+    """An oracle for the bootstrap and ``count`` writes, of which the first ``durable``
+    are durable.
+    """
     marks = [BOOTSTRAP, *map(mark_of, WRITES[:count]), *[{"what": "durable"}] * durable]
     oracle = Oracle.of(marks)
     return oracle, oracle.promises[-1]
 
 
 @pytest.mark.parametrize("count", range(len(WRITES) + 1))
-def test_the_model_follows_the_real_log(count: int) -> None:
-    """Founding, appending, voting, truncating, cutting, installing."""
+def test_oracle_state_matches_the_real_log_after_each_kind_of_write(count: int) -> None:
     oracle, promise = oracle_after(count, count + 1)
 
     assert promise.durable == promise.submitted == count + 1
     assert oracle.find(print_of_log(written(count)), promise) is oracle.states[count + 1]
 
 
-def test_a_log_behind_what_was_durable_is_not_accepted() -> None:
-    """One write less than was reported."""
+def test_log_that_lacks_a_durable_write_is_rejected() -> None:
     oracle, promise = oracle_after(3, durable=4)
 
     assert oracle.find(print_of_log(written(2)), promise) is None
 
 
-def test_a_log_ahead_of_what_was_submitted_is_not_accepted() -> None:
-    """One write more than there was."""
+def test_log_with_a_write_that_was_never_submitted_is_rejected() -> None:
     oracle, promise = oracle_after(2, durable=3)
 
     assert oracle.find(print_of_log(written(3)), promise) is None
 
 
-def test_a_write_under_way_may_be_there_or_not() -> None:
-    """Submitted, and not reported as durable."""
+def test_submitted_write_that_is_not_yet_durable_may_be_present_or_absent() -> None:
     oracle, promise = oracle_after(3, durable=3)
 
     assert oracle.find(print_of_log(written(2)), promise) is not None
     assert oracle.find(print_of_log(written(3)), promise) is not None
 
 
-def test_half_of_a_write_is_not_accepted() -> None:
-    """Entries of a transaction without its membership or its vote."""
+def test_log_with_only_part_of_a_write_is_rejected() -> None:
     log = written(2)
     log.write([LogWrite([LogSlice(Index(6), Term(2), EntryKind.NORMAL, [b"x"])])])
     oracle, promise = oracle_after(3, durable=3)
@@ -107,8 +104,7 @@ def test_half_of_a_write_is_not_accepted() -> None:
     assert oracle.find(print_of_log(log), promise) is None
 
 
-def test_states_are_values() -> None:
-    """An older one is not changed by what follows."""
+def test_later_writes_do_not_modify_earlier_oracle_states() -> None:
     oracle, _ = oracle_after(len(WRITES), 1)
 
     assert oracle.states[0] == LogState()

@@ -1,4 +1,4 @@
-"""A whole run that opens too few images has failed, though it found nothing."""
+"""A full crash test run fails if it opens too few images, even if it finds no problem."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def found(distinct: int, served: int) -> Findings:
         (0, 0, ["distinct", "served"]),
     ],
 )
-def test_a_whole_run_keeps_its_promise(distinct: int, served: int, missing: list[str]) -> None:
-    """Each floor by itself."""
+def test_full_run_reports_too_few_distinct_or_served_images(
+    distinct: int, served: int, missing: list[str]
+) -> None:
     told = shortfalls(found(distinct, served), IMAGES, SERVED)
     assert [word for line in told for word in ("distinct", "served") if word in line] == missing
 
 
-def test_whoever_asks_for_fewer_gets_fewer() -> None:
-    """No floor holds for what was made smaller on purpose."""
+def test_minimum_image_counts_do_not_apply_to_a_reduced_run() -> None:
     assert shortfalls(found(3, SERVED_MIN), IMAGES - 1, SERVED) == []
     assert shortfalls(found(DISTINCT_MIN, 3), IMAGES, SERVED - 1) == []

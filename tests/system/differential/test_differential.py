@@ -1,6 +1,6 @@
-"""coord against a real ZooKeeper: the same sequences, the same outcomes.
+"""The same request sequences get the same results from coord and from a real ZooKeeper.
 
-A handful here; ``make zk-differential`` plays hundreds for CI and thousands when asked.
+Only a few run here. ``make zk-differential`` runs hundreds in CI, and thousands on request.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ STORED: Final = CORNERS | regressions()
 
 
 @pytest.mark.parametrize("name", STORED)
-def test_stored_sequences_are_equal(sides: tuple[Side, Side], name: str) -> None:
-    """Corners, made by hand, and what has found a bug once."""
+def test_handwritten_and_regression_sequences_get_the_same_results(
+    sides: tuple[Side, Side], name: str
+) -> None:
     _, difference = compare(STORED[name], *sides)
     assert difference is None, str(difference)
 
 
-def test_drawn_sequences_are_equal(sides: tuple[Side, Side]) -> None:
-    """Replies, errors, stats, children and events, operation by operation."""
+def test_random_sequences_get_the_same_results(sides: tuple[Side, Side]) -> None:
     table = Table()
     difference = search(sides, sequences_max=SEQUENCES, seed_=1, table=table)
     assert difference is None, str(difference)
@@ -48,8 +48,10 @@ def test_drawn_sequences_are_equal(sides: tuple[Side, Side]) -> None:
     assert not table.unexpected(), "table.REACHABLE does not know these"
 
 
-def test_corners_reach_every_cell(sides: tuple[Side, Side]) -> None:
-    """Corners alone do: what is reachable is reached in every run."""
+def test_handwritten_sequences_cover_every_reachable_operation_and_outcome(
+    sides: tuple[Side, Side],
+) -> None:
+    """Coverage then does not depend on the random sequences."""
     table = Table()
     zookeeper = sides[0].player
     for sequence in CORNERS.values():
@@ -59,8 +61,10 @@ def test_corners_reach_every_cell(sides: tuple[Side, Side]) -> None:
 
 
 @pytest.mark.parametrize("difference", DIFFERENCES, ids=lambda each: each.name)
-def test_known_differences_are_as_written(sides: tuple[Side, Side], difference: Difference) -> None:
-    """Each rule shows on both sides; one that no longer does leaves the table."""
+def test_each_known_difference_from_zookeeper_still_exists_as_listed(
+    sides: tuple[Side, Side], difference: Difference
+) -> None:
+    """An entry that is no longer a difference must be removed from ``DIFFERENCES``."""
     zookeeper, coord = (side.player.address for side in sides)
     report = four_letter_word(f"{zookeeper[0]}:{zookeeper[1]}", b"srvr")
     version = re.search(r"version: (\d+)\.(\d+)\.(\d+)", report)
@@ -85,8 +89,8 @@ def test_odd_requests_get_equal_answers(sides, measure):
     assert measure(coord) == measure(zookeeper)
 
 
-def test_the_comparison_sees_what_differs(sides: tuple[Side, Side]) -> None:
-    """A znode that only one server has fires a watch only there: the tests above can fail."""
+def test_comparison_reports_a_watch_that_fires_on_only_one_server(sides: tuple[Side, Side]) -> None:
+    """This negative control shows that the tests above can fail."""
     path = fresh_root()
     with sides[0].player.connect() as wire:
         wire.call("create", {"path": path, "data": "", "acl": OPEN_ACL, "flags": 0})

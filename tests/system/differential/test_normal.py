@@ -1,4 +1,4 @@
-"""What makes plays comparable must not make different ones equal."""
+"""Normalization and checks of recorded results. Normalization must not hide real differences."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ def outcome(name: str, zxid: int, body: Any, events: list[Event] | None = None) 
     return Outcome(step, Reply(1, zxid, 0, body), [], events or [], {}, [])
 
 
-def test_zxids_become_ranks() -> None:
-    """Gaps vanish, order stays."""
+def test_normalization_ignores_gaps_between_zxids_but_keeps_their_order() -> None:
     first = play(outcome("setData", 5, stat(3, 5)), outcome("getData", 5, [b"", stat(3, 5)]))
     second = play(outcome("setData", 90, stat(7, 90)), outcome("getData", 91, [b"", stat(7, 90)]))
     other = play(outcome("setData", 90, stat(7, 90)), outcome("getData", 91, [b"", stat(90, 90)]))
@@ -42,15 +41,13 @@ def test_zxids_become_ranks() -> None:
     assert normalised(first) != normalised(other)
 
 
-def test_owners_become_sessions() -> None:
-    """Whose ephemeral it is stays visible; a stranger's id does, too."""
+def test_normalization_replaces_known_ephemeral_owners_with_session_labels() -> None:
     plays = [play(outcome("exists", 5, stat(5, 5, owner=owner))) for owner in (0, 11, 12, 13)]
     owners = [normalised(each)[0]["body"]["ephemeral_owner"] for each in plays]
     assert owners == [0, "s0.0", "s1.0", 13]
 
 
-def test_the_order_of_an_acl_counts() -> None:
-    """But for the digests that "auth" has put there, side by side."""
+def test_acl_order_is_compared_except_among_digests_expanded_from_auth() -> None:
     ann, bob = (AclEntry(31, "digest", digest(user, "1")) for user in ("ann", "bob"))
     world, reader = AclEntry(31, "world", "anyone"), AclEntry(1, "digest", bob.id)
 
@@ -62,8 +59,7 @@ def test_the_order_of_an_acl_counts() -> None:
     assert acl(ann, reader) != acl(reader, ann)
 
 
-def test_events_keep_their_order() -> None:
-    """Unless a session ends with several ephemerals."""
+def test_event_order_is_compared_except_when_a_session_closes() -> None:
     events = [Event(2, 3, f"{ROOT}/{name}", -1) for name in "ab"]
     for name, is_equal in (("delete", False), ("close", True)):
         forth, back = (play(outcome(name, 5, None, each)) for each in (events, events[::-1]))
@@ -81,29 +77,28 @@ def test_events_keep_their_order() -> None:
         ([outcome("setWatches", 5, None, [Event(3, 3, "/a", 5)])], "zxid 5, not -1"),
     ],
 )
-def test_what_no_server_may_do(outcomes: list[Outcome], problem: str) -> None:
-    """Each breach is named."""
+def test_inconsistent_zxids_and_times_are_reported_as_problems(
+    outcomes: list[Outcome], problem: str
+) -> None:
     (found,) = problems(play(*outcomes), events_carry_zxids=True)
     assert problem in found
 
 
-def test_events_behind_the_reply() -> None:
-    """A client may read the new state before it hears of the change."""
+def test_event_that_arrives_after_the_reply_to_its_write_is_a_problem() -> None:
+    """The client could read the new state before it gets the watch event."""
     late = outcome("setData", 5, stat(4, 5))._replace(after={0: [Event(3, 3, "/a", 5)]})
     (found,) = problems(play(late), events_carry_zxids=True)
     assert "behind the reply" in found
 
 
-def test_paths_of_the_directory() -> None:
-    """There and back, at any depth."""
+def test_expand_and_contract_convert_nested_tilde_paths() -> None:
     args = {"operations": [["create", {"path": "~/a"}]], "data": ["~", "/zookeeper"]}
     expanded = expand(args, ROOT)
     assert expanded["operations"][0][1]["path"] == f"{ROOT}/a"
     assert contract(expanded, ROOT) == args
 
 
-def test_sequences_survive_their_file() -> None:
-    """What is stored is what was played."""
+def test_sequence_round_trips_through_dumps_and_loads() -> None:
     sequence = (
         Step(0, "create", {"path": "~/ü", "data": "\0\xff", "acl": None, "flags": 0}),
         Step(1, "close", {}),
@@ -111,8 +106,8 @@ def test_sequences_survive_their_file() -> None:
     assert loads(dumps(sequence)) == sequence
 
 
-def test_only_successes_count_as_such() -> None:
-    """A multi that failed has no error of its own."""
+def test_failed_multi_and_missing_reply_do_not_count_as_successes() -> None:
+    """The reply header of a failed multi has error code 0."""
     sequence = [
         Step(0, "multi", {"operations": [["check", {}]]}),
         Step(0, "multi", {"operations": [["check", {}]]}),

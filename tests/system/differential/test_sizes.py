@@ -178,14 +178,18 @@ def _check(addresses, load, size, zookeeper_error, coord_error):
         (_ephemerals, 10_001, 0, 0),
     ],
 )
-def test_default_settings(addresses, load, size, zookeeper_error, coord_error):
-    """Equal replies, except beyond the limits that the manual lists."""
+def test_large_requests_get_the_same_replies_with_default_settings(
+    addresses, load, size, zookeeper_error, coord_error
+):
+    """Replies differ only beyond the limits that the manual lists."""
     _check(addresses, load, size, zookeeper_error, coord_error)
 
 
 @pytest.mark.exhaustive
-def test_raised_request_limit(tmp_path):
-    """Values up to 16 MiB, and a multi larger than one log entry."""
+def test_large_requests_get_the_same_replies_with_a_raised_request_limit(tmp_path):
+    """Replies differ only beyond coord's fixed limits, such as 16 MiB for a value. One of the
+    multis is larger than a log entry.
+    """
     raised = {"request_bytes_max": 17 * limits.MIB}
     with (
         ZooKeeper(tmp_path / "zk", **raised) as first,

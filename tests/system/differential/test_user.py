@@ -66,12 +66,12 @@ def users(sides):
 
 
 @pytest.mark.parametrize("name", STORED)
-def test_stored_sequences_are_equal(users, name):
+def test_handwritten_and_regression_sequences_get_the_same_results(users, name):
     _, difference = compare(STORED[name], *users)
     assert difference is None, str(difference)
 
 
-def test_drawn_sequences_are_equal(users):
+def test_random_sequences_get_the_same_results(users):
     difference = search(users, sequences_max=15, seed_=2, table=Table())
     assert difference is None, str(difference)
 

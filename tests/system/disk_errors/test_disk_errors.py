@@ -1,4 +1,4 @@
-"""What a node does when its disk fails: it says so and ends, or refuses, or leaves; never lies."""
+"""A failing, stuck or slow disk on one of three servers loses no acknowledged write."""
 
 from __future__ import annotations
 
@@ -38,11 +38,10 @@ WRITERS = {True: "direct", False: "thread"}
     ),
     ids=WRITERS.get,
 )
-async def test_a_failed_commit_of_the_log_ends_the_process(
+async def test_server_exits_when_a_log_commit_fails_and_rejoins_after_a_restart(
     cluster: FaultyCluster, mode: str
 ) -> None:
-    """The leader's, then a follower's: nothing is acknowledged after it, the others go on, and the
-    node comes back whole."""
+    """The fault is injected on the leader and then on a follower."""
     first = await cluster.leader()
     await _fail(cluster, first, mode)
     leader = await cluster.leader()
@@ -60,11 +59,13 @@ async def _fail(cluster: FaultyCluster, struck: int, mode: str) -> None:
 
 
 @pytest.mark.parametrize("is_direct", list(WRITERS), ids=WRITERS.get)
-async def test_a_leader_whose_disk_is_stuck_is_succeeded(cluster: FaultyCluster) -> None:
-    """Another leader acknowledges writes; the stuck node follows when its disk lets go, and has
-    lost nothing. That three seconds are enough is shown in virtual time, to which no busy machine
-    adds anything (``tests/system/sim/test_stuck_leader.py``); ``--log-cli-level info`` tells what
-    it took here."""
+async def test_leader_with_a_stuck_disk_is_replaced_and_catches_up_later(
+    cluster: FaultyCluster,
+) -> None:
+    """This test sets no deadline, because machine load would affect it.
+    ``tests/system/sim/test_stuck_leader.py`` checks one in virtual time. ``--log-cli-level info``
+    shows how long the replacement took here.
+    """
     leader = await cluster.leader()
     cluster.switches[leader].on("stuck", LOG)
     stuck_at = time.monotonic()
@@ -76,8 +77,7 @@ async def test_a_leader_whose_disk_is_stuck_is_succeeded(cluster: FaultyCluster)
     await cluster.audit()
 
 
-async def test_a_follower_whose_disk_is_stuck_holds_nobody_up(cluster: FaultyCluster) -> None:
-    """The majority goes on without it."""
+async def test_follower_with_a_stuck_disk_does_not_block_writes(cluster: FaultyCluster) -> None:
     struck = await cluster.leader() % 3 + 1
     cluster.switches[struck].on("stuck", LOG)
     await cluster.wait_for_writes(100)
@@ -99,9 +99,10 @@ async def test_sigterm_stops_a_server_whose_disk_is_stuck(cluster: FaultyCluster
 
 
 @pytest.mark.parametrize("is_direct", sampled(WRITERS, [True]), ids=WRITERS.get)
-async def test_a_slow_disk_slows_and_breaks_nothing(cluster: FaultyCluster) -> None:
-    """With a tenth of a second for each sync, writes go on. The leader stays if the slow disk is a
-    follower's, and hands over if it is its own."""
+async def test_slow_disk_changes_the_leader_only_if_it_is_on_the_leader(
+    cluster: FaultyCluster,
+) -> None:
+    """Writes continue in both cases."""
     leader = await cluster.leader()
     follower = leader % 3 + 1
     cluster.switches[follower].on("slow", LOG, 100)
@@ -119,8 +120,9 @@ async def test_a_slow_disk_slows_and_breaks_nothing(cluster: FaultyCluster) -> N
 
 @pytest.mark.parametrize("large_writes", sampled([12, 0], [12]))
 async def test_a_leader_that_cannot_write_its_tree_hands_over(cluster, large_writes):
-    """A local failure is no result: it applies nothing, tries again, leaves the lead to others,
-    and goes on when the disk does."""
+    """A local write error must not become a command's result. The server gives up leadership,
+    retries, and catches up when the disk works again.
+    """
     leader = await cluster.leader()
     cluster.switches[leader].on("eio-write", TREE)
     # Small writes alone stay in memory for a minute before the tree is written.

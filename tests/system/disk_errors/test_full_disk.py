@@ -1,5 +1,4 @@
-"""Three nodes on small file systems that are really full: writes are refused, deletes pass, and
-all of it undoes itself when space returns."""
+"""Real servers on small file systems that run out of space."""
 
 from __future__ import annotations
 
@@ -26,7 +25,7 @@ MIB = 1 << 20
 DISK_BYTES = 64 * MIB
 RESERVE = "4MiB"
 LEFT_BYTES = 3 * MIB
-"""What the balloon leaves: less than the reserve, more than half of it."""
+"""The space left on a filled disk: less than the reserve, but more than half of it."""
 PATIENCE_S = 120.0
 
 
@@ -77,8 +76,9 @@ async def refused(client: Client, *, wanted: bool) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_a_full_disk_refuses_and_resumes(cluster: Cluster) -> None:
-    """Nobody ends, nobody loses anything."""
+async def test_full_disks_reject_writes_but_allow_deletes_until_space_is_freed(
+    cluster: Cluster,
+) -> None:
     for node in cluster.nodes.values():
         node.start(cluster.initial, "--set", f"storage.reserve_bytes={RESERVE}")
     for node in cluster.nodes.values():
@@ -101,8 +101,8 @@ async def test_a_full_disk_refuses_and_resumes(cluster: Cluster) -> None:
     assert [node.process.poll() for node in cluster.nodes.values() if node.process] == [None] * 3
 
 
-async def test_clients_cannot_take_the_space_of_snapshots(cluster: Cluster) -> None:
-    """They filled the disk until no snapshot fitted, and so the log was never compacted again."""
+async def test_snapshot_still_fits_after_clients_have_filled_the_disk(cluster: Cluster) -> None:
+    """Without space for a snapshot, the log could never be compacted again."""
     node = cluster.nodes[1]
     node.start(f"1={node.peer}", "--set", f"storage.reserve_bytes={RESERVE}")
     await asyncio.to_thread(node.wait_ready)

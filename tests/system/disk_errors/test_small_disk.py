@@ -1,4 +1,4 @@
-"""One store on a small file system that is really full: it starts again all the same."""
+"""Startup and snapshots of one store on a small file system that is full."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ OPTIONS_HERE = replace(OPTIONS, reserve_bytes=4 * MIB, redo_half_bytes=MIB)
 
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[DirectoryMachine]:
-    """Its data directory lies on a file system in memory, and is asked how much room there is."""
+    """A machine whose data directory is on a small tmpfs, and which measures its real
+    free space.
+    """
     disk = tmp_path / "disk"
     disk.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", disk], check=True)
@@ -53,15 +55,15 @@ def machine(tmp_path: Path) -> Iterator[DirectoryMachine]:
 
 
 def fill(machine: DirectoryMachine, left: int = 0) -> Path:
-    """Let somebody else's file take what is free, but for ``left`` bytes."""
+    """Fill the file system with an unrelated file, except for ``left`` bytes."""
     balloon = machine.directory.parent / "balloon"
     with balloon.open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, free_bytes_of(machine.directory)() - left)
     return balloon
 
 
-def test_the_reserve_is_there_for_a_start(machine: DirectoryMachine) -> None:
-    """The log's last commits go into LMDB before anything else looks at the disk."""
+def test_reserve_file_lets_the_store_restart_on_a_full_disk(machine: DirectoryMachine) -> None:
+    """Startup writes the log's last commits to LMDB before it checks the free space."""
     store = bootstrapped(machine)
     grow(store, 2_000)
     before = state_of(store)
@@ -79,8 +81,7 @@ def test_the_reserve_is_there_for_a_start(machine: DirectoryMachine) -> None:
     store.close(clean=True)
 
 
-def test_a_tree_is_rebuilt_without_room_for_two(machine: DirectoryMachine) -> None:
-    """The old one, which will never be opened again, makes room for the new one."""
+def test_old_tree_is_deleted_to_free_space_for_the_rebuilt_one(machine: DirectoryMachine) -> None:
     store = bootstrapped(machine)
     write_large(store)
     take(machine, store)
@@ -108,8 +109,10 @@ def write_large(store: MemberStore) -> None:
     store.machine.flush_tree()
 
 
-def test_a_snapshot_without_room_is_not_begun(machine: DirectoryMachine) -> None:
-    """It would take what the log needs. The next look finds out whether there is room."""
+def test_snapshot_is_not_started_without_enough_space_and_stays_due(
+    machine: DirectoryMachine,
+) -> None:
+    """The snapshot would use up the space that the log needs."""
     store = bootstrapped(machine)
     write_large(store)
     balloon = fill(machine, 3 * MIB)
@@ -124,9 +127,12 @@ def test_a_snapshot_without_room_is_not_begun(machine: DirectoryMachine) -> None
     store.close(clean=True)
 
 
-def test_a_snapshot_that_did_not_fit_takes_no_room(machine: DirectoryMachine) -> None:
-    """Somebody else was faster. It is due again as soon as there is room: the log may not grow
-    before, as a full disk refuses writes."""
+def test_snapshot_that_runs_out_of_space_is_deleted_and_stays_due(
+    machine: DirectoryMachine,
+) -> None:
+    """The disk fills after the free-space check. The retry cannot wait for the log to grow, because
+    writes are rejected on a full disk.
+    """
     is_roomy, really_free = [True], free_bytes_of(machine.directory.parent)
     machine.free_bytes = lambda: 1 << 40 if is_roomy else really_free()
     store = bootstrapped(machine)
@@ -145,8 +151,10 @@ def test_a_snapshot_that_did_not_fit_takes_no_room(machine: DirectoryMachine) ->
     store.close(clean=True)
 
 
-def test_what_a_crash_left_makes_room_for_a_start(machine: DirectoryMachine) -> None:
-    """Half a snapshot and half a tree have filled the disk, and the reserve has gone."""
+def test_store_restarts_on_a_disk_filled_by_an_unfinished_snapshot_and_tree(
+    machine: DirectoryMachine,
+) -> None:
+    """The reserve file is gone too, so only deleting these leftovers can free space."""
     store = bootstrapped(machine)
     grow(store, 2_000)
     before = state_of(store)
@@ -164,8 +172,10 @@ def test_what_a_crash_left_makes_room_for_a_start(machine: DirectoryMachine) -> 
     store.close(clean=True)
 
 
-def test_a_smaller_snapshot_is_due_if_only_the_reserve_is_missing(machine, monkeypatch):
-    """Otherwise history would be dropped, and the large snapshot would keep writes refused."""
+def test_snapshot_is_due_if_space_is_short_and_the_tree_has_shrunk(machine, monkeypatch):
+    """Otherwise history would be dropped, and writes would stay rejected because of the space that
+    the old, large snapshot uses.
+    """
     store = bootstrapped(machine)
     write_large(store)
     take(machine, store)

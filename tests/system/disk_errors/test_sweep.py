@@ -57,7 +57,7 @@ def sweep(pytestconfig):
 
 
 @pytest.mark.parametrize(("scenario", "error", "depth"), sampled(CASES, SAMPLE))
-def test_one_failed_call_loses_nothing(sweep, scenario, error, depth):
+def test_single_failed_file_operation_loses_no_data(sweep, scenario, error, depth):
     status, output = sweep(scenario, f"--error={error}", f"--depth={depth}")
 
     assert status == 0, output

@@ -85,14 +85,14 @@ FINDINGS = {
 
 
 @pytest.mark.parametrize(("name", "data"), FINDINGS.values(), ids=FINDINGS)
-def test_findings_are_refused(name, data):
-    """Each of these was accepted, or raised an exception that no caller handles."""
+def test_malformed_inputs_found_by_fuzzing_are_rejected(name, data):
+    """Each of these was once accepted, or raised an exception that no caller handles."""
     assert not TARGETS[name][0](data)
 
 
 @pytest.mark.parametrize("results", [1.5, [[]]])
-def test_malformed_transaction_results(results):
-    """The client raised TypeError while building the error of such a reply."""
+def test_client_handles_an_error_reply_with_malformed_transaction_results(results):
+    """Building the error for such a reply must not raise TypeError."""
     assert TARGETS["native-client"][0](FRAMED + msgpack.packb([3, -200, 9, "failed", results]))
 
 
@@ -101,7 +101,9 @@ def test_malformed_transaction_results(results):
     [("native", 4_000), ("native", 16_000), ("peer", 60_000), ("snapshot", 60_000)],
 )
 def test_array_headers_alone_allocate_little(name, size):
-    """Nested headers made msgpack allocate 8,000 times the frame's size, blocking the server."""
+    """Unchecked, nested headers make msgpack allocate 8,000 times the frame's size, which blocks
+    the server.
+    """
     headers = (b"\xdd" + struct.pack(">I", size)) * 800
     data = (b"" if name == "snapshot" else FRAMED) + headers.ljust(size, b"\x01")
     tracemalloc.start()
@@ -113,8 +115,7 @@ def test_array_headers_alone_allocate_little(name, size):
     assert peak < 2_000_000
 
 
-def test_a_refused_snapshot_is_closed():
-    """Verification leaked a file descriptor for each damaged file."""
+def test_verifying_a_damaged_snapshot_leaks_no_file_descriptor():
     damage = struct.pack(">BHB", 0, 16, 0)
     assert not disk.snapshot_image(damage)
     before = len(os.listdir("/dev/fd"))  # noqa: PTH208

@@ -26,9 +26,10 @@ async def _scrape_until_refused(url):
     return statuses
 
 
-async def test_sigterm_during_logins_and_scrapes(tmp_path):
-    """A password hash that ended later was a fatal error, and the next start rebuilt the tree.
-    HTTP requests read the closed store and got status 500."""
+async def test_sigterm_during_logins_and_scrapes_exits_with_0_and_no_http_errors(tmp_path):
+    """A password hash that finishes during shutdown must not be a fatal error, which would make the
+    next start rebuild the tree. HTTP requests must not read the closed store and get status 500.
+    """
     node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
     node.start(initial_members([node]), "--set", f"node.http={http}")
     try:

@@ -1,4 +1,4 @@
-"""Three real nodes: founding, stopping, killing, freezing, wiping."""
+"""Real server processes are bootstrapped, stopped, killed, frozen, wiped and moved."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ FREEZE_S = 1.0
 """Longer than any election timeout."""
 
 
-async def test_a_cluster_is_founded_serves_stops_and_comes_back(make_cluster: MakeCluster) -> None:
-    """From three empty directories to data that is there after everybody has stopped cleanly."""
+async def test_new_cluster_keeps_its_data_across_a_clean_restart(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     cluster.start()
     async with to(cluster) as client:
@@ -37,8 +36,9 @@ async def test_a_cluster_is_founded_serves_stops_and_comes_back(make_cluster: Ma
 
 
 @pytest.mark.smoke
-async def test_a_killed_leader_is_succeeded_and_comes_back(make_cluster: MakeCluster) -> None:
-    """What was acknowledged is there; the killed node catches up and holds the same state."""
+async def test_killed_leader_is_replaced_and_catches_up_after_a_restart(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(3)
     leader = cluster.start()
     async with to(cluster) as client:
@@ -54,8 +54,7 @@ async def test_a_killed_leader_is_succeeded_and_comes_back(make_cluster: MakeClu
         await client.sync("/")
 
 
-async def test_a_stopping_leader_hands_over(make_cluster: MakeCluster) -> None:
-    """SIGTERM: leadership moves, clients are sent away, the exit code is 0."""
+async def test_leader_hands_over_and_exits_with_0_on_sigterm(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     leader = cluster.start()
     async with to(cluster) as client:
@@ -68,10 +67,9 @@ async def test_a_stopping_leader_hands_over(make_cluster: MakeCluster) -> None:
     assert status["leader"] not in {0, leader}
 
 
-async def test_a_frozen_leader_is_succeeded_and_follows_when_it_thaws(
+async def test_frozen_leader_is_replaced_and_causes_no_new_election_when_it_resumes(
     make_cluster: MakeCluster,
 ) -> None:
-    """Its silence elects another; awake, it notices the gap and does not disturb."""
     cluster = make_cluster(3)
     leader = cluster.start()
     others = [n for n in cluster.nodes if n != leader]
@@ -92,9 +90,10 @@ async def test_a_frozen_leader_is_succeeded_and_follows_when_it_thaws(
     assert status["term"] == term
 
 
-async def test_a_wiped_node_is_replaced_and_votes_again(make_cluster: MakeCluster) -> None:
-    """It comes back under its id with an empty directory: its old incarnation is removed, the new
-    one added, caught up and promoted; afterwards the cluster survives without another node."""
+async def test_wiped_server_rejoins_under_its_id_and_counts_towards_the_quorum(
+    make_cluster: MakeCluster,
+) -> None:
+    """Its old incarnation is removed, and the new one is added and promoted automatically."""
     cluster = make_cluster(3)
     leader = cluster.start()
     wiped, other = (n for n in cluster.nodes if n != leader)
@@ -114,7 +113,6 @@ async def test_a_wiped_node_is_replaced_and_votes_again(make_cluster: MakeCluste
 
 
 async def test_a_new_node_is_added_and_promoted(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    """It names members that run, introduces itself, and takes part once an operator says so."""
     cluster = make_cluster(3)
     cluster.start()
     newcomer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4")
@@ -131,9 +129,10 @@ async def test_a_new_node_is_added_and_promoted(make_cluster: MakeCluster, tmp_p
         assert (await client.get("/a")).data == b"after it came"
 
 
-async def test_a_cluster_moves_one_node_at_a_time(make_cluster: MakeCluster) -> None:
-    """Each is started again with other ports and told of them by ``cluster.initial``; the log had
-    the old ones."""
+async def test_membership_is_updated_when_servers_change_ports_one_at_a_time(
+    make_cluster: MakeCluster,
+) -> None:
+    """The log has the old ports. Each server gets the new ones from ``cluster.initial``."""
     cluster = make_cluster(3)
     cluster.start()
     for number, node in cluster.nodes.items():
@@ -150,8 +149,10 @@ async def test_a_cluster_moves_one_node_at_a_time(make_cluster: MakeCluster) -> 
         await client.set("/1", b"the moved ones are a majority")
 
 
-async def test_a_cluster_moves_all_at_once(make_cluster: MakeCluster) -> None:
-    """No address of the log is right any more; the configured ones are tried too."""
+async def test_membership_is_updated_when_all_servers_change_ports_at_once(
+    make_cluster: MakeCluster,
+) -> None:
+    """Every address in the log is outdated, so the servers must also try the configured ones."""
     cluster = make_cluster(3)
     cluster.start()
     for node in cluster.nodes.values():
@@ -164,7 +165,7 @@ async def test_a_cluster_moves_all_at_once(make_cluster: MakeCluster) -> None:
 
 
 async def addresses_are(client: Client, cluster: Cluster) -> None:
-    """Wait until the members are listed where they are."""
+    """Wait until the membership lists the servers' current addresses."""
     deadline_s = time.monotonic() + PATIENCE_S
     wanted = {(node.id, node.peer, node.client) for node in cluster.nodes.values()}
     while True:
@@ -199,7 +200,6 @@ async def test_all_nodes_killed_at_once_lose_nothing(make_cluster: MakeCluster) 
 
 @pytest.mark.parametrize("count", [1])
 async def test_a_cluster_of_one_serves(make_cluster: MakeCluster, count: int) -> None:
-    """It needs nobody else to be founded, and none to commit."""
     cluster = make_cluster(count)
     assert cluster.start() == 1
     async with to(cluster) as client:

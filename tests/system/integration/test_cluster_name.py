@@ -1,4 +1,4 @@
-"""The setting ``cluster.name`` reaches the places where people look."""
+"""Where the setting ``cluster.name`` is displayed."""
 
 from __future__ import annotations
 

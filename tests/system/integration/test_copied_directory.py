@@ -1,4 +1,4 @@
-"""A node's directory is put back from a copy: it has forgotten what it acknowledged since."""
+"""A server's directory is replaced with an older copy, which lacks an acknowledged write."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ DATA = 65
 
 
 async def _copied_before_a_write(cluster: Cluster, copy: Path) -> None:
-    """/paid is acknowledged by nodes 1 and 3; then the copy takes the place of what node 3 had."""
+    """Servers 1 and 3 acknowledge /paid. Server 3's directory is then replaced with an
+    older copy.
+    """
     cluster.start()
     cluster[3].stop()
     shutil.copytree(cluster[3].directory, copy)
@@ -37,10 +39,10 @@ def _say_moved(directory: Path) -> None:
     subprocess.run([sys.executable, "-m", "coord", *command], check=True)
 
 
-async def test_a_directory_that_was_put_back_is_refused(
+async def test_server_refuses_to_start_on_a_copy_of_its_directory(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    """With an emptied one instead, nothing is lost."""
+    """If it starts with an empty directory instead, no write is lost."""
     cluster = make_cluster(3)
     await _copied_before_a_write(cluster, tmp_path / "copy")
     if not origin.is_copy(cluster[3].directory):
@@ -55,11 +57,12 @@ async def test_a_directory_that_was_put_back_is_refused(
         assert await client.exists("/paid") is not None
 
 
-async def test_who_knows_better_than_the_leader_does_not_follow(
+async def test_server_exits_if_the_leader_lacks_a_committed_write(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    """An operator has said that the copy was moved. Two nodes without /paid are a majority; the one
-    that has it stops, at each start, and keeps it."""
+    """``coord repair --moved`` makes server 3 accept the old copy, so two servers without /paid
+    form a majority. Server 1, which has /paid, exits at every start instead of discarding it.
+    """
     cluster = make_cluster(3)
     await _copied_before_a_write(cluster, tmp_path / "copy")
     _say_moved(cluster[3].directory)

@@ -1,4 +1,4 @@
-"""What the commands, the log and the HTTP API say about real servers that were set up wrongly."""
+"""How the commands, the log and the HTTP API report misconfigured real servers."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ def wait_logged(node, text):
     wait_until(lambda: text in node.log(), text)
 
 
-def test_a_wrong_peer_port(make_cluster):
-    """Server 3 dials the others, so the cluster forms, but it never receives an entry."""
+def test_wrong_peer_port_is_reported_as_a_cut_off_server(make_cluster):
+    """Server 3 can connect to the others, so the cluster forms, but it never receives an entry."""
     cluster, wrong, http = make_cluster(3), f"{HOST}:{free_port()}", f"{HOST}:{free_port()}"
     initial = cluster.initial.replace(cluster[3].peer, wrong)
     for n in (1, 2, 3):
@@ -51,8 +51,7 @@ def test_a_wrong_peer_port(make_cluster):
     assert page["fault_tolerance"]["survives"] == 0
 
 
-def test_servers_that_cannot_form_a_cluster(make_cluster):
-    """Both run, and neither listens at its listed address."""
+def test_status_reports_servers_that_do_not_listen_at_their_advertised_address(make_cluster):
     cluster = make_cluster(2)
     wrong = {n: f"{HOST}:{free_port()}" for n in (1, 2)}
     for n in wrong:
@@ -67,8 +66,8 @@ def test_servers_that_cannot_form_a_cluster(make_cluster):
     assert "start server" not in shown
 
 
-def test_a_data_directory_without_write_permission(make_cluster):
-    """The server exits and names the path. The others can only name its address."""
+def test_unwritable_data_directory_is_reported_by_the_server_that_exits(make_cluster):
+    """The other server can only report the refused connection."""
     cluster = make_cluster(2)
     denied = cluster[2]
     denied.directory.mkdir(0o500)
@@ -88,8 +87,8 @@ def test_a_data_directory_without_write_permission(make_cluster):
         assert "start server 2" in shown
 
 
-def test_a_server_that_was_never_added_and_a_planned_stop(make_cluster):
-    """The first is no follower, and the second is no crash."""
+def test_non_member_and_planned_stop_are_reported_as_such(make_cluster):
+    """The non-member must not be shown as a follower, nor the stop as a crash."""
     cluster = make_cluster(2)
     cluster[1].start(initial_members([cluster[1]]))
     cluster[1].wait_ready()
@@ -107,8 +106,8 @@ def test_a_server_that_was_never_added_and_a_planned_stop(make_cluster):
 
 
 @pytest.mark.parametrize("has_formed", [True, False])
-def test_a_duplicate_id(make_cluster, has_formed):
-    """The real server 2 was shown as having no data, and the cluster as having no leader."""
+def test_duplicate_server_id_is_reported_with_both_addresses(make_cluster, has_formed):
+    """The real server 2 must not be shown as having no data, nor a formed cluster as leaderless."""
     cluster = make_cluster(3)
     real, wrong, initial = cluster[2], cluster[3], cluster.initial
     if has_formed:
@@ -137,8 +136,8 @@ def test_a_duplicate_id(make_cluster, has_formed):
                 assert both in coord(SimpleNamespace(hosts=hosts), command)
 
 
-def test_a_server_that_lost_its_disk_leads_to_the_survivor(make_cluster):
-    """Asked alone after the loss of a majority, it said to wait for the leader."""
+def test_status_of_a_wiped_server_names_the_survivor_and_suggests_a_restore(make_cluster):
+    """The majority has lost its data, so advice to wait for a leader would be wrong."""
     cluster = make_cluster(3)
     cluster.start()
     for n in (1, 2):
@@ -157,8 +156,10 @@ def test_a_server_that_lost_its_disk_leads_to_the_survivor(make_cluster):
     assert "`coord restore`" in shown
 
 
-def test_advertised_addresses_copied_from_another_server(make_cluster):
-    """The servers reach each other through cluster.initial, so this passed as healthy."""
+def test_duplicate_advertised_address_is_reported_until_it_is_corrected(make_cluster):
+    """The servers still reach each other through cluster.initial, so the cluster could seem
+    healthy.
+    """
     cluster = make_cluster(3)
     copied = ("--advertise-peer", cluster[2].peer, "--advertise-client", cluster[2].client)
     for n in (1, 2, 3):

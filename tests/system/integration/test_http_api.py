@@ -1,4 +1,4 @@
-"""The HTTP API of a real cluster, used as its users do: by a script, and from node to node."""
+"""The HTTP API of a real cluster, used by the example shell script and across servers."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class HttpCluster:
         return answer.json()
 
     async def run_script(self) -> str:
-        """The example, to its end; what it printed."""
+        """Run the example script and return its output."""
         process = await asyncio.create_subprocess_exec(
             "sh", str(SCRIPT),
             env={**os.environ, "COORD": " ".join(self.http.values())},
@@ -54,13 +54,15 @@ class HttpCluster:
 
 
 def write_tool(file: Path, text: str) -> None:
-    """A program for a script to find."""
+    """Write an executable shell script that replaces a program on the PATH."""
     file.write_text(f"#!/bin/sh\n{text}\n")
     file.chmod(0o755)
 
 
-async def test_a_script_that_is_killed_keeps_no_session_alive(tmp_path: Path) -> None:
-    """Its lock would never be free again. It stands in line for ever here, and time flies."""
+async def test_killed_example_script_stops_sending_keep_alives(tmp_path: Path) -> None:
+    """Otherwise its lock would never be released. The fake curl blocks on the lock request, and the
+    fake sleep returns almost at once.
+    """
     asked = tmp_path / "asked"
     write_tool(tmp_path / "sleep", "exec /bin/sleep 0.02")
     write_tool(
@@ -87,8 +89,9 @@ async def test_a_script_that_is_killed_keeps_no_session_alive(tmp_path: Path) ->
         os.killpg(script.pid, signal.SIGKILL)
 
 
-async def test_a_script_and_a_program_exclude_each_other(make_cluster: MakeCluster) -> None:
-    """And a session over HTTP outlives the node that it was opened on."""
+async def test_http_lock_waits_for_a_native_holder_and_http_session_survives_failover(
+    make_cluster: MakeCluster,
+) -> None:
     http = HttpCluster(make_cluster(3))
     async with connect(http.cluster.hosts) as client:
         hold = await Lock(client, "/locks/report", b"program").acquire()

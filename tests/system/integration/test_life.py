@@ -62,7 +62,7 @@ class Application:
 
 
 class Life:
-    """The procedures, and what must stay true after each of them."""
+    """The procedures, and the invariants that are checked after each of them."""
 
     def __init__(self, site, stack):
         self.site, self.stack = site, stack
@@ -152,7 +152,7 @@ class Life:
 
     @asynccontextmanager
     async def doomed(self, name, directory):
-        """A writer whose certificate the block must put out of use, on its open connection too."""
+        """A writer whose certificate the block must invalidate, also on the open connection."""
         login = {"tls": tls_context(directory), "auth": [("digest", f"alice:{PASSWORD}")]}
         async with Application(self.site.addresses, name, **login).running() as application:
             await application.wait_writes()
@@ -171,7 +171,9 @@ class Life:
 
     @asynccontextmanager
     async def without_installed_lists(self):
-        """Servers then know of revocations only from their data directories."""
+        """Hide the installed CRLs, so that servers have only the revocations in their data
+        directories.
+        """
         lists = [file for host in self.hosts for file in host.tls.glob("ca.crl")]
         for file in lists:
             file.rename(file.with_suffix(".away"))
@@ -368,7 +370,7 @@ class Life:
             assert not numbers & await self.stored(application)
 
     async def restore_one_by_mistake(self, number):
-        """The restored server used to become a second cluster while another server restarted."""
+        """The restored server must not form a second cluster while another server restarts."""
         host, other = self.site.hosts[number], self.site.hosts[number % 3 + 1]
         await self.desk.run(command(manual("recovery#Back up"), "coord backup") + " --force")
         shutil.copy(self.desk.home / "coord.snapshot", host.home)

@@ -23,8 +23,12 @@ def coord(*words, **environment):
 
 
 @pytest.mark.parametrize("is_trusted", [True, False])
-async def test_the_trust_in_loopback_covers_every_protocol(make_cluster, socket_path, is_trusted):
-    """Behind a sidecar, any client could take a backup. The socket works either way."""
+async def test_trust_loopback_setting_applies_to_every_protocol(
+    make_cluster, socket_path, is_trusted
+):
+    """Behind a sidecar proxy, every client connects from loopback, and could take a backup if
+    loopback is trusted. The Unix socket works with either value.
+    """
     cluster, http = make_cluster(1), f"{HOST}:{free_port()}"
     node = cluster[1]
     environment = {
@@ -56,8 +60,7 @@ async def test_the_trust_in_loopback_covers_every_protocol(make_cluster, socket_
     assert granted == dict.fromkeys(granted, is_trusted)
 
 
-async def test_doctor_notices_a_proxy(make_cluster):
-    """Even one that connects from 127.0.0.1 to a server that listens only there."""
+async def test_doctor_warns_about_a_proxy_that_connects_from_loopback(make_cluster):
     cluster = make_cluster(1)
     cluster.start()
 
@@ -81,8 +84,10 @@ async def test_doctor_notices_a_proxy(make_cluster):
     assert await level(cluster.hosts) == ["ok"]
 
 
-def test_a_closed_cluster_is_operated_through_the_socket(make_cluster, socket_path, tmp_path):
-    """As with `kubectl exec` in a new cluster that requires logins, also before it has formed."""
+def test_cluster_that_requires_logins_can_be_administered_through_the_socket(
+    make_cluster, socket_path, tmp_path
+):
+    """This is how `kubectl exec` is used in a new cluster, also before the cluster has formed."""
     cluster = make_cluster(3)
     closed = {"COORD_AUTH_REQUIRED": "true", "COORD_LOCAL_TRUST_LOOPBACK": "false"}
     in_pod = {"COORD_LOCAL_SOCKET": str(socket_path)}

@@ -1,4 +1,4 @@
-"""The lost-majority runbook yields one cluster, one leader and growing tokens."""
+"""The lost-majority runbook yields one cluster, one leader and increasing fencing tokens."""
 
 from __future__ import annotations
 
@@ -114,8 +114,12 @@ def candidates(tmp_path):
         process.wait()
 
 
-async def test_one_leader_through_two_restores(make_cluster, candidates, tmp_path):
-    """The same source both times: first with --join, then with the flag forgotten."""
+async def test_election_has_one_leader_and_increasing_tokens_across_two_restores(
+    make_cluster, candidates, tmp_path
+):
+    """Both restores use the same source. The wiped servers get --join the first time, but not the
+    second time.
+    """
     cluster = make_cluster(3)
     await _grow(cluster, tmp_path, 4, 5)
     hosts = ",".join(server.client for server in cluster.nodes.values())

@@ -1,4 +1,4 @@
-"""Every way not to start: an exit code of its own, and a message that says what to do."""
+"""Exit codes and messages of a server that cannot start, and its supervision and disk limits."""
 
 from __future__ import annotations
 
@@ -34,8 +34,7 @@ def refused(cluster: Cluster, *more: str, node: int = 1) -> tuple[int, str]:
     return cluster[node].wait_exit(), cluster[node].log()
 
 
-def test_a_taken_client_port_names_who_holds_it(single: Cluster) -> None:
-    """Code 69; here it is this very process."""
+def test_client_port_in_use_exits_with_69_and_names_the_process(single: Cluster) -> None:
     host, port = single[1].client.split(":")
     with socket.create_server((host, int(port))):
         code, said = refused(single)
@@ -46,8 +45,9 @@ def test_a_taken_client_port_names_who_holds_it(single: Cluster) -> None:
     assert "Traceback" not in said
 
 
-def test_a_directory_in_use_names_the_process(single: Cluster, tmp_path: Path) -> None:
-    """Code 75, and the first node is not disturbed."""
+def test_directory_in_use_exits_with_75_and_names_the_process(
+    single: Cluster, tmp_path: Path
+) -> None:
     single.start()
     pid = single[1].process.pid if single[1].process else 0
     second = Cluster(tmp_path / "second", 1)
@@ -62,8 +62,8 @@ def test_a_directory_in_use_names_the_process(single: Cluster, tmp_path: Path) -
     assert single[1].wait_exit() == 0
 
 
-def test_the_data_of_another_node_is_refused(make_cluster: MakeCluster) -> None:
-    """Code 65: a directory that was moved to the wrong machine."""
+def test_data_directory_of_another_server_id_exits_with_65(make_cluster: MakeCluster) -> None:
+    """This happens when a directory is moved to the wrong machine."""
     cluster = make_cluster(1)
     cluster.start()
     cluster[1].kill()
@@ -88,8 +88,7 @@ class ServedAs:
         return refused(self.cluster)
 
 
-def test_a_directory_that_is_a_file_is_refused(single: Cluster) -> None:
-    """Code 74: what the system said, and where."""
+def test_data_directory_that_is_a_file_exits_with_74_and_names_the_path(single: Cluster) -> None:
     single[1].directory.write_text("not a directory")
     code, said = refused(single)
 
@@ -98,8 +97,9 @@ def test_a_directory_that_is_a_file_is_refused(single: Cluster) -> None:
     assert "Traceback" not in said
 
 
-def test_an_unknown_key_is_refused(single: Cluster, tmp_path: Path) -> None:
-    """Code 78, with the key that was probably meant."""
+def test_misspelled_setting_exits_with_78_and_suggests_the_right_key(
+    single: Cluster, tmp_path: Path
+) -> None:
     file = tmp_path / "coord.toml"
     file.write_text("[raft]\nhartbeat_ms = 1\n")
     code, said = refused(single, "--config", str(file))
@@ -108,15 +108,14 @@ def test_an_unknown_key_is_refused(single: Cluster, tmp_path: Path) -> None:
     assert "raft.heartbeat_ms" in said
 
 
-def test_check_starts_nothing(single: Cluster) -> None:
-    """Code 0, and neither a directory nor a port is touched."""
+def test_check_option_exits_with_0_without_creating_the_directory(single: Cluster) -> None:
     single[1].start(single.initial, "--check")
     assert single[1].wait_exit() == 0
     assert not single[1].directory.exists()
 
 
 def test_optimised_python_is_refused(single: Cluster) -> None:
-    """The assertions are part of the product."""
+    """``python -O`` would remove the assertions that the server relies on."""
     command = single[1].command(single.initial)
     command.insert(1, "-O")
     ended = subprocess.run(command, check=False, capture_output=True, timeout=READY_WITHIN_S)
@@ -125,8 +124,7 @@ def test_optimised_python_is_refused(single: Cluster) -> None:
     assert b"-O" in ended.stderr
 
 
-def test_a_node_ends_when_its_parent_does(single: Cluster) -> None:
-    """The pipe that it was given reaches its end: code 0, within seconds."""
+def test_server_exits_with_0_when_the_parent_pipe_is_closed(single: Cluster) -> None:
     reading, writing = os.pipe()
     single[1].start(
         single.initial, environment={"COORD_PARENT_FD": str(reading)}, pass_fds=(reading,)
@@ -139,8 +137,9 @@ def test_a_node_ends_when_its_parent_does(single: Cluster) -> None:
     assert "parent" in single[1].log()
 
 
-def test_a_node_that_waits_for_the_others_can_be_stopped(make_cluster: MakeCluster) -> None:
-    """It has no cluster yet, and its directory is as empty as before for the next start."""
+def test_server_stopped_while_waiting_to_bootstrap_can_bootstrap_later(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(3)
     cluster[1].start(cluster.initial)
     wait_for_log(cluster, "waiting for servers 2 and 3")
@@ -151,7 +150,7 @@ def test_a_node_that_waits_for_the_others_can_be_stopped(make_cluster: MakeClust
 
 
 def wait_for_log(cluster: Cluster, words: str) -> None:
-    """Follow node 1's log until it says so, or until the node has ended."""
+    """Follow server 1's log until it contains ``words``. Fail if the server exits first."""
     node = cluster[1]
     assert node.process is not None
     with subprocess.Popen(
@@ -168,8 +167,9 @@ def wait_for_log(cluster: Cluster, words: str) -> None:
         following.kill()
 
 
-def test_a_supervisor_hears_of_readiness_and_of_the_end(single: Cluster, tmp_path: Path) -> None:
-    """READY=1 once it serves, signs of life, STOPPING=1 on SIGTERM."""
+def test_supervisor_is_sent_ready_watchdog_and_stopping_notifications(
+    single: Cluster, tmp_path: Path
+) -> None:
     name = str(tmp_path / "notify")
     heard: list[bytes] = []
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
@@ -188,7 +188,7 @@ def test_a_supervisor_hears_of_readiness_and_of_the_end(single: Cluster, tmp_pat
     assert single[1].wait_exit() == 0
 
 
-def test_a_server_without_a_quorum_does_not_hold_up_its_supervisor(
+def test_server_without_a_quorum_sends_ready_and_then_watchdog_pings(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     """READY=1 starts systemd's watchdog, so the waiting server must keep pinging it."""
@@ -219,11 +219,10 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(mount_point)], check=True)
 
 
-async def test_a_full_disk_loses_nothing_that_was_acknowledged(
+async def test_server_exits_with_74_on_a_full_disk_and_keeps_acknowledged_writes(
     single: Cluster, small_disk: Path
 ) -> None:
-    """With a reserve that is too small the log's commit fails: the node ends with code 74 and
-    acknowledges nothing more; with room again, all that was acknowledged is there."""
+    """The reserve is set too small on purpose, so that a log commit fails."""
     node = single[1]
     node.directory = small_disk / "node"
     node.start(single.initial, "--set", "storage.reserve_bytes=1MiB")
@@ -269,7 +268,7 @@ async def fill_log(client: Client) -> None:
 
 
 async def fill(client: Client) -> None:
-    """Write until something gives."""
+    """Write until a create fails."""
     for number in range(1_000):
         await client.create(f"/n/{number}", os.urandom(50_000))
 
@@ -289,8 +288,7 @@ async def writable(client: Client) -> None:
 async def test_a_nearly_full_disk_refuses_writes_and_recovers(
     single: Cluster, small_disk: Path
 ) -> None:
-    """With a proper reserve the node stays up: user writes are refused, deletes pass, and when
-    there is room again writes do too."""
+    """With a sufficient reserve, the server keeps running and still accepts deletes."""
     node = single[1]
     node.directory = small_disk / "node"
     node.start(single.initial, "--set", "storage.reserve_bytes=8MiB")

@@ -44,8 +44,8 @@ def coord(node, *arguments):
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
-async def test_an_observer_serves_clients_and_votes_only_on_request(make_cluster, tmp_path):
-    """Through a leader kill, a pause, a snapshot transfer and the loss of its disk."""
+async def test_observer_serves_clients_and_votes_only_when_promoted(make_cluster, tmp_path):
+    """It stays an observer through a leader kill, a pause, a snapshot transfer and a wiped disk."""
     cluster = make_cluster(3)
     observer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4")
     for node in cluster.nodes.values():

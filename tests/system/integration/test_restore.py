@@ -1,4 +1,4 @@
-"""The majority is gone: a new cluster from a backup, and from the one node that is left."""
+"""A cluster that has lost its majority is restored from a backup or from a data directory."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def _fill(client: Client) -> None:
 
 
 async def _holds_the_same(client: Client) -> None:
-    """All of it but what belonged to a session."""
+    """Check that every znode of ``_fill`` exists, except the ephemeral one."""
     assert sorted(map(int, await client.children("/kept"))) == list(range(NODES))
     for number in range(NODES):
         assert (await client.get(f"/kept/{number}")).data == b"%d" % number * 100
@@ -55,10 +55,9 @@ async def _grow_again(cluster: Cluster, revision: int) -> None:
     await same_state(cluster)
 
 
-async def test_a_cluster_comes_back_from_a_backup(
+async def test_cluster_is_restored_from_a_backup_after_losing_every_disk(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
-    """Back up, lose every disk, restore, add two nodes."""
     cluster = make_cluster(3)
     http = f"{HOST}:{free_port()}"
     for node in cluster.nodes.values():
@@ -75,8 +74,9 @@ async def test_a_cluster_comes_back_from_a_backup(
     await _grow_again(cluster, restore_backup(backup, cluster[1].directory))
 
 
-async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster) -> None:
-    """Two disks are lost; the third has all that was acknowledged while it was up."""
+async def test_cluster_is_restored_from_the_only_surviving_data_directory(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(3)
     cluster.start()
     async with to(cluster, 1) as client:
@@ -89,8 +89,10 @@ async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster
     await _grow_again(cluster, restore_backup(left, cluster[1].directory))
 
 
-async def test_a_cluster_comes_back_from_file_copies(make_cluster: MakeCluster) -> None:
-    """Each server said to empty its directory, which left an empty cluster and no copy."""
+async def test_servers_on_copied_directories_suggest_a_restore_that_recovers_the_data(
+    make_cluster: MakeCluster,
+) -> None:
+    """If every server advised emptying its directory, no copy of the data would remain."""
     cluster = make_cluster(3)
     cluster.start()
     async with to(cluster, 1) as client:
@@ -114,7 +116,9 @@ async def test_a_cluster_comes_back_from_file_copies(make_cluster: MakeCluster) 
     await _grow_again(cluster, restore_backup(source, cluster[1].directory))
 
 
-def test_an_old_host_that_comes_back_is_reported_until_it_joins(make_cluster: MakeCluster) -> None:
+def test_server_of_the_old_cluster_is_reported_until_it_joins_the_restored_one(
+    make_cluster: MakeCluster,
+) -> None:
     cluster, http = make_cluster(2), f"{HOST}:{free_port()}"
 
     def page(path):

@@ -9,8 +9,12 @@ from tests.support.cluster.processes import ServedNode, initial_members
 from tests.support.polling import until
 
 
-async def test_a_stranger_stays_out_and_a_replacement_gets_in(make_cluster, tmp_path):
-    """A new staging server became a production voter, and staging's clients wrote to production."""
+async def test_server_of_another_cluster_is_not_admitted_but_a_replacement_is(
+    make_cluster, tmp_path
+):
+    """Otherwise a new staging server could become a production voter, and staging clients would
+    write to production.
+    """
     production = make_cluster(3)
     production.start()
     dead = production[2]

@@ -154,7 +154,9 @@ def _process_list(scene, token):
 
 
 def test_no_secret_is_shown(scene):
-    """Right, wrong and misplaced credentials over all three protocols leave records, no secrets."""
+    """Valid, wrong and misplaced credentials are sent over all three protocols. The requests are
+    audited, but no secret appears anywhere.
+    """
     token = _use_commands(scene)
     _use_http(scene, token)
     _use_zookeeper(scene)

@@ -109,7 +109,7 @@ class Systemd:
 
 @pytest.fixture
 def systemd():
-    """Its processes end with the test."""
+    """A fake systemd, whose processes are killed after the test."""
     with contextlib.ExitStack() as stack:
         yield Systemd(stack)
 
@@ -122,8 +122,7 @@ def serve(tmp_path):
     return ["serve", "--id=1", f"--dir={tmp_path / 'data'}", *addresses]
 
 
-def test_the_servers_status_follows_its_quorum(systemd, make_cluster):
-    """It said "in quorum" after the quorum was lost, and after the server had stopped."""
+def test_server_status_changes_on_quorum_loss_and_is_cleared_on_exit(systemd, make_cluster):
     cluster = make_cluster(2)
     cluster[1].start(cluster.initial, environment=systemd.variables)
     cluster[2].start(cluster.initial)
@@ -145,8 +144,8 @@ def test_a_status_is_one_line_that_systemd_accepts(systemd):
 
 
 @pytest.mark.parametrize("flags", [[], ["--json-logs"]])
-def test_a_watchdog_kill_leaves_its_stacks_among_the_warnings(systemd, serve, flags):
-    """They went to a file that the next start emptied, and no line had a priority."""
+def test_watchdog_kill_logs_stack_traces_to_the_journal_as_warnings(systemd, serve, flags):
+    """Stack traces written to a file would be erased by the next start."""
     for number in (signal.SIGABRT, signal.SIGTERM):
         server = systemd.start(*serve, *flags)
         systemd.wait_status("in quorum.*")
@@ -159,15 +158,16 @@ def test_a_watchdog_kill_leaves_its_stacks_among_the_warnings(systemd, serve, fl
 
 
 def test_redirected_output_gets_no_priorities(systemd, monkeypatch, tmp_path):
-    """The commands of a service inherit its variables."""
+    """Child processes of a service inherit JOURNAL_STREAM even if their output goes elsewhere."""
     monkeypatch.setenv("JOURNAL_STREAM", systemd.variables["JOURNAL_STREAM"])
     with (tmp_path / "log").open("w") as file:
         assert journal.marked("text", "error", file.fileno()) == "text"
 
 
 @pytest.mark.parametrize(("unit", "command"), [("coord", "serve"), ("coord-agent", "agent")])
-def test_a_mistake_is_logged_and_not_retried(systemd, tmp_path, unit, command):
-    """An invalid file restarted the server for ever."""
+def test_invalid_configuration_is_logged_and_the_unit_is_not_restarted(
+    systemd, tmp_path, unit, command
+):
     (tmp_path / "file").write_text("wrong_key = 1")
 
     assert not restarts(unit, systemd.start(command, "--config", tmp_path / "file").wait(60))
@@ -179,8 +179,10 @@ def test_a_mistake_is_logged_and_not_retried(systemd, tmp_path, unit, command):
     ("flag", "reason"),
     [("--client=192.0.2.1:4000", "not a local address"), ("--tls-dir=/missing", "does not exist")],
 )
-def test_what_the_host_lacks_is_retried(systemd, serve, flag, reason):
-    """It may arrive later in the boot. Without systemd, it is a mistake at the first start."""
+def test_unit_is_restarted_if_an_address_or_tls_directory_is_missing(systemd, serve, flag, reason):
+    """Either may appear later in the boot. Without systemd, it is a configuration error (exit code
+    78) at the first start.
+    """
     words = [*serve, flag]
 
     assert restarts("coord", systemd.start(*words).wait(60))
@@ -189,8 +191,10 @@ def test_what_the_host_lacks_is_retried(systemd, serve, flag, reason):
     assert systemd.start(*words).wait(60) == 78
 
 
-def test_other_supervisors_retry_what_time_can_cure(systemd, serve, tmp_path):
-    """After a long power cut, an expired certificate kept a server down despite its renewal."""
+def test_possibly_temporary_errors_exit_with_69_without_systemd(systemd, serve, tmp_path):
+    """Other supervisors must retry them. After a long power cut, an expired certificate would
+    otherwise keep a server down even after its renewal.
+    """
     pki = Pki(tmp_path)
     words = [*serve, f"--tls-dir={pki.server(age_days=40)}"]
     del systemd.variables["NOTIFY_SOCKET"]
@@ -208,8 +212,8 @@ def test_other_supervisors_retry_what_time_can_cure(systemd, serve, tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
-def test_files_that_root_left_are_given_to_the_server(tmp_path):
-    """The server could not write after root's import or repair. Links are not followed."""
+def test_unit_chowns_root_owned_files_without_following_symlinks(tmp_path):
+    """Otherwise the server could not write after root has run an import or a repair."""
     data, outside = tmp_path / "lib/coord", tmp_path / "outside"
     left = [data / "log/data.mdb", tmp_path / "log/coord/audit.log"]
     for file in (*left, outside):
@@ -237,7 +241,7 @@ def agent(systemd, coord_cluster, tmp_path):
 
 
 def test_the_agents_status_and_warnings_show_an_outage(systemd, agent, coord_cluster):
-    """The status ends with the process."""
+    """The status is cleared when the process exits."""
     coord_cluster.kill_all()
     systemd.wait_status("not connected; register web: unregistered.*")
     coord_cluster.heal()
@@ -251,7 +255,7 @@ def test_the_agents_status_and_warnings_show_an_outage(systemd, agent, coord_clu
 
 
 def test_a_shutdown_drains_before_the_services_stop(systemd, agent, monkeypatch, tmp_path):
-    """At a reboot, a registered service stopped as its drain began."""
+    """Otherwise, at a reboot, a registered service would stop just as its drain begins."""
     assert "coord-drain.service" in setting("coord-agent", "Unit", "Wants")
     after = setting("coord-drain", "Unit", "After")
     assert {"multi-user.target", "coord-agent.service"} <= set(after)
@@ -289,8 +293,10 @@ def drain(systemd, monkeypatch, tmp_path):
 
 
 def test_a_shutdown_hands_roles_over_before_the_drain_ends(systemd, coord_cluster, drain):
-    """The host kept its roles for the whole drain, although their units had stopped."""
-    # The registered command outlasts its drain until the handover, so the drain cannot end first.
+    """Otherwise the host would stay leader for the whole drain, although the roles' units have
+    stopped.
+    """
+    # The registered command keeps running until the handover, so the drain cannot end first.
     serve = "trap '' TERM; until test -e successor -a ! -e primary; do sleep 0.1; done"
     web = TASKS.partition("[[cron]]")[0] + f'command = "{serve}"\ngrace = 60\n'
     Path("agent.toml").write_text(f"hosts = '{coord_cluster.hosts}'{web}{ROLES}")
@@ -305,7 +311,9 @@ def test_a_shutdown_hands_roles_over_before_the_drain_ends(systemd, coord_cluste
     assert not Path("primary").exists()
 
 
-def test_roles_go_only_on_request_and_cannot_hold_up_a_shutdown(systemd, coord_cluster, drain):
+def test_agent_resigns_only_on_request_and_a_blocked_role_does_not_block_shutdown(
+    systemd, coord_cluster, drain
+):
     """The role's command stands for a `systemctl stop` that waits for coord-drain.service."""
     roles = ROLES.replace("rm -f", "until test -e drained; do sleep 0.1; done; rm -f")
     Path("agent.toml").write_text(f"hosts = '{coord_cluster.hosts}'{roles}")
@@ -324,12 +332,14 @@ def test_roles_go_only_on_request_and_cannot_hold_up_a_shutdown(systemd, coord_c
     wait_until(Path("primary").exists)
 
 
-def test_the_unit_drains_with_a_release_that_cannot_resign():
+def test_drain_unit_also_runs_deregister_without_options():
     """A downgrade leaves the unit installed, and the command of 0.5.0 refuses any option."""
     assert ["agent", "deregister"] in drain_commands()
 
 
-def test_a_late_file_does_not_undo_a_drain(systemd, coord_cluster, drain):
+def test_render_directory_created_after_a_drain_does_not_restart_stopped_tasks(
+    systemd, coord_cluster, drain
+):
     """Only a reload starts the stopped tasks again."""
     late = '[[render]]\ntemplate = "prometheus"\ndest = "late/out"\n'
     Path("agent.toml").write_text(f"hosts = '{coord_cluster.hosts}'{ROLES}{late}")
@@ -347,8 +357,12 @@ def test_a_late_file_does_not_undo_a_drain(systemd, coord_cluster, drain):
     ("status", "verb"),
     [(b'{"pid": 7}', "deregister"), (b'{"pid": 7, "register_tasks": 0}', "resign")],
 )
-def test_an_agent_that_cannot_deregister_is_named(systemd, monkeypatch, status, verb):
-    """An agent of 0.4.0 sends its status and reads nothing. It was reported as missing."""
+def test_agent_too_old_to_deregister_or_resign_is_reported_with_its_pid(
+    systemd, monkeypatch, status, verb
+):
+    """An agent of 0.4.0 sends its status and reads no request. It must not be reported as
+    missing.
+    """
     directory = Path(systemd.variables["STATE_DIRECTORY"])
     monkeypatch.setattr("coord.cli.agent.status.SERVICE_DIRECTORY", directory)
 

@@ -1,4 +1,4 @@
-"""Four-letter words of real nodes, over sockets, as operators' programs ask them."""
+"""Four-letter words sent to real servers over sockets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
 def mode(cluster: Cluster, node: int) -> str:
-    """What ``srvr`` says of a node; empty while it serves nobody."""
+    """The mode that ``srvr`` reports, or "" while the server is not serving."""
     found = re.search(
         r"^Mode: (.*)$", four_letter_word(cluster[node].client, b"srvr"), re.MULTILINE
     )
@@ -26,7 +26,7 @@ def mode(cluster: Cluster, node: int) -> str:
 
 
 def serving(cluster: Cluster) -> dict[int, str]:
-    """The part of each node, once all serve: who is ready may have been heard by nobody yet."""
+    """The mode of each server, once all are serving. A ready server may not report a mode yet."""
     while not all((modes := {node: mode(cluster, node) for node in cluster.nodes}).values()):
         pass
     return modes
@@ -40,9 +40,7 @@ def cluster(make_cluster: MakeCluster) -> Cluster:
     return made
 
 
-def test_a_cluster_as_its_operators_see_it(cluster: Cluster) -> None:
-    """One leads and knows two synced followers; the words that change or list are not answered.
-    When the majority has gone, the node that is left says that it serves nobody."""
+def test_default_words_report_the_state_before_and_after_quorum_loss(cluster: Cluster) -> None:
     modes = serving(cluster)
     assert sorted(modes.values()) == ["follower", "follower", "leader"]
     leader = next(node for node, part in modes.items() if part == "leader")
@@ -74,8 +72,9 @@ def test_a_cluster_as_its_operators_see_it(cluster: Cluster) -> None:
     assert four_letter_word(follower, b"envi").startswith("Environment:\nzookeeper.version=3.9.")
 
 
-def test_a_node_that_is_left_alone_serves_reads_if_it_may(make_cluster: MakeCluster) -> None:
-    """It says so, and a client that is content with that finds it and reads."""
+def test_server_without_a_quorum_serves_read_only_clients_if_enabled(
+    make_cluster: MakeCluster,
+) -> None:
     cluster = make_cluster(3)
     for node in cluster.nodes.values():
         node.start(cluster.initial, "--set", "zookeeper.read_only=true")
@@ -98,8 +97,7 @@ def test_a_node_that_is_left_alone_serves_reads_if_it_may(make_cluster: MakeClus
     client.close()
 
 
-def test_words_are_configured(make_cluster: MakeCluster) -> None:
-    """All of them, for a node on its own; then none at all."""
+def test_words_setting_enables_all_words_or_none(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(1)
     cluster[1].start(cluster.initial, environment={"COORD_ZOOKEEPER_WORDS": "*"})
     cluster[1].wait_ready()

@@ -1,5 +1,4 @@
-"""What a ZooKeeper client meets at each connection limit, and that it survives it: kazoo, against
-a node that is configured tightly."""
+"""How a ZooKeeper client (kazoo) is treated at each connection and request limit."""
 
 from __future__ import annotations
 
@@ -74,7 +73,7 @@ def dial(cluster: Cluster) -> socket.socket:
 
 
 def is_turned_away(cluster: Cluster) -> bool:
-    """One more client is closed without an answer."""
+    """Whether a new connection is closed without a reply to its handshake."""
     with dial(cluster) as connection:
         with contextlib.suppress(ConnectionError):
             connection.sendall(HANDSHAKE)
@@ -90,10 +89,9 @@ def is_turned_away(cluster: Cluster) -> bool:
     ],
     ids=["per-address", "in-all"],
 )
-def test_a_client_too_many_waits_for_a_slot(
+def test_client_over_the_connection_limit_connects_once_another_disconnects(
     start: Start, kazoo: Open, limits: dict[str, int]
 ) -> None:
-    """Those inside are not disturbed; the one outside gets in as soon as another leaves."""
     cluster = start(**limits)
     first = kazoo(cluster)
     assert not is_turned_away(cluster)
@@ -115,7 +113,7 @@ def test_a_client_too_many_waits_for_a_slot(
 
 
 class Trouble:
-    """What a client is told of its connection."""
+    """Records the connection state changes of a client."""
 
     def __init__(self, client: Any) -> None:
         self.states: list[str] = []
@@ -128,10 +126,10 @@ class Trouble:
             self.back.set()
 
 
-def test_a_request_that_is_too_long_costs_the_connection_not_the_session(
+def test_oversized_request_closes_the_connection_but_keeps_the_session(
     start: Start, kazoo: Open
 ) -> None:
-    """As with ZooKeeper's jute.maxbuffer: the request is lost, what the session owns is not."""
+    """ZooKeeper does the same for a request larger than jute.maxbuffer."""
     cluster = start(zookeeper__request_bytes_max="64KiB")
     client = kazoo(cluster)
     client.create("/small", bytes(60_000))
@@ -149,8 +147,8 @@ def test_a_request_that_is_too_long_costs_the_connection_not_the_session(
     assert (len(data), stat.version) == (60_000, 0)
 
 
-def test_the_longest_data_by_default_are_those_of_zookeeper(start: Start, kazoo: Open) -> None:
-    """The whole request counts: a name, a version and a megabyte do not fit."""
+def test_default_request_size_limit_equals_that_of_zookeeper(start: Start, kazoo: Open) -> None:
+    """The limit applies to the whole request, including the path and the version."""
     client = kazoo(start())
     room = 1_048_575 - len("/a") - 4 * 5
     client.create("/a")
@@ -164,8 +162,10 @@ def test_the_longest_data_by_default_are_those_of_zookeeper(start: Start, kazoo:
     assert client.get("/a")[1].dataLength == room
 
 
-def test_more_requests_than_may_wait_are_answered_in_order(start: Start, kazoo: Open) -> None:
-    """The node stops reading; nothing is refused, nothing is lost."""
+def test_requests_beyond_the_per_connection_limit_are_all_answered_in_order(
+    start: Start, kazoo: Open
+) -> None:
+    """At the limit, the server stops reading instead of rejecting requests."""
     client = kazoo(start())
     client.create("/n")
     count = 4 * CONNECTION_REQUESTS_MAX
@@ -175,8 +175,9 @@ def test_more_requests_than_may_wait_are_answered_in_order(start: Start, kazoo: 
     assert versions == list(range(1, count + 1))
 
 
-def test_one_ephemeral_node_too_many_is_refused(start: Start, kazoo: Open) -> None:
-    """The session, and the thousand that it has, stay."""
+def test_create_over_the_ephemeral_limit_is_rejected_and_the_session_is_kept(
+    start: Start, kazoo: Open
+) -> None:
     client = kazoo(start(limits__ephemerals_per_session_max=1_000))
     client.create("/e")
     for batch in range(2):
@@ -192,7 +193,6 @@ def test_one_ephemeral_node_too_many_is_refused(start: Start, kazoo: Open) -> No
 
 
 def test_a_name_that_is_too_long_is_refused(start: Start, kazoo: Open) -> None:
-    """As bad arguments; the longest name is created and listed."""
     client = kazoo(start(zookeeper__request_bytes_max="2MiB"))
     with pytest.raises(errors.BadArgumentsError):
         client.create("/" + "x" * (NAME_BYTES_MAX + 1))
@@ -202,7 +202,7 @@ def test_a_name_that_is_too_long_is_refused(start: Start, kazoo: Open) -> None:
 
 
 def test_a_raised_request_limit_admits_large_values_and_multis(start: Start, kazoo: Open) -> None:
-    """The multi is decoded in slices, and the request behind it still runs after it."""
+    """The multi is decoded in several steps, and the next request must still run after it."""
     client = kazoo(start(zookeeper__request_bytes_max="20MiB"))
     value = bytes(range(256)) * (VALUE_BYTES_MAX // 256)
     client.create("/large", value)
@@ -218,8 +218,7 @@ def test_a_raised_request_limit_admits_large_values_and_multis(start: Start, kaz
     assert after.get(timeout=READY_WITHIN_S).numChildren == 5_000
 
 
-def test_zookeepers_clients_can_be_turned_away_altogether(start: Start) -> None:
-    """Words are another matter."""
+def test_disabling_zookeeper_rejects_clients_but_still_answers_ruok(start: Start) -> None:
     cluster = start(zookeeper__enabled="false")
     assert is_turned_away(cluster)
     with dial(cluster) as connection:

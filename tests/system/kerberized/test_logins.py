@@ -60,7 +60,7 @@ def _serving(realm, directory, **settings):
 
 @pytest.fixture(scope="module")
 def server(realm):
-    """It requires a login, and has a superuser."""
+    """A server that requires a login and has a superuser."""
     settings = {"COORD_AUTH_REQUIRED": "true", "COORD_ZOOKEEPER_SUPER_DIGEST": digest_id("su", "x")}
     with _serving(realm, realm.directory, **settings) as node:
         yield node
@@ -97,8 +97,7 @@ def _coord(*arguments, auth):
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-async def test_cache_keytab_and_add_auth(realm, server):
-    """A later login replaces the identity, and a keytab login leaves the ticket cache alone."""
+async def test_add_auth_with_a_keytab_replaces_the_identity_but_not_the_ticket_cache(realm, server):
     realm.kinit("ann")
     async with connect(_named(server.client), auth=CACHE) as client:
         assert ("sasl", f"ann@{REALM}") in await client.who_am_i()
@@ -107,8 +106,9 @@ async def test_cache_keytab_and_add_auth(realm, server):
     assert await _identity(server, CACHE) == f"ann@{REALM}"
 
 
-async def test_keytab_tickets_stay_in_memory(realm, tmp_path, monkeypatch):
-    """They are reused without the KDC, and no file is written."""
+async def test_keytab_tickets_are_cached_in_memory_and_reused_without_the_kdc(
+    realm, tmp_path, monkeypatch
+):
     monkeypatch.chdir(tmp_path)
     credential = realm.auth("eve")[0][1].encode()
     await token_for(credential, "localhost")
@@ -122,8 +122,7 @@ async def test_keytab_tickets_stay_in_memory(realm, tmp_path, monkeypatch):
     assert not list(tmp_path.iterdir())
 
 
-def test_command(realm, server):
-    """Commands with and without a session log in, and a missing ticket is explained."""
+def test_cli_logs_in_with_a_ticket_cache_or_keytab_and_reports_a_missing_ticket(realm, server):
     realm.kinit("ann")
     hosts = ("--hosts", _named(server.client))
     keytab = f"kerberos:keytab={realm.keytab('eve')},principal=eve"
@@ -137,7 +136,7 @@ def test_command(realm, server):
 
 
 async def test_roles_apply_once_the_user_exists(realm, server):
-    """They also confine a connection that was open before."""
+    """The roles also restrict a connection that was opened before the user was added."""
     name, hosts = f"hbase/node1@{REALM}", _named(server.client)
     async with (
         connect(hosts, auth=SUPER) as root,
@@ -158,8 +157,8 @@ async def test_roles_apply_once_the_user_exists(realm, server):
 
 
 @pytest.mark.needs("kerberos")
-def test_kazoo_is_audited_once(realm, server):
-    """The steps before the last are not logins."""
+def test_kazoo_login_writes_one_audit_record(realm, server):
+    """The SASL exchange has several steps, and only the last one counts as a login."""
     with realm.kazoo(_named(server.client), "eve") as eve:
         eve.create("/eve")
     records = _audited(realm.directory, "create")
@@ -168,7 +167,7 @@ def test_kazoo_is_audited_once(realm, server):
 
 
 async def test_reconnect_waits_for_a_ticket(realm, server):
-    """The client keeps its session while it has no ticket, and goes on after kinit."""
+    """The client keeps its session while it has no ticket, and reconnects after kinit."""
     realm.kinit("ann")
     with contextlib.closing(Relay([server.client])) as relay:
         async with connect(_named(relay.address), auth=CACHE, session_timeout_s=40) as client:
@@ -185,8 +184,7 @@ async def test_reconnect_waits_for_a_ticket(realm, server):
             assert await client.exists("/held")
 
 
-async def test_unknown_principal(realm, server):
-    """The ticket is for a service that the keytab lacks."""
+async def test_ticket_for_a_service_missing_from_the_keytab_is_rejected(realm, server):
     realm.add("other/localhost")
     realm.kinit("ann")
     with pytest.raises(AuthFailedError, match="unknown principal"):
@@ -194,8 +192,10 @@ async def test_unknown_principal(realm, server):
     _wait_for_log(server, f"other/localhost@{REALM}")
 
 
-async def test_clock_skew(realm, server):
-    """A ticket cache stores the offset of its client's clock, after an 8 byte header."""
+async def test_login_with_clock_skew_is_rejected_and_logged(realm, server):
+    """The test fakes the skew in the ticket cache, which stores the client's clock offset at byte
+    8.
+    """
     realm.kinit("ann")
     await _identity(server, CACHE)
     with realm.cache.open("r+b") as cache:
@@ -206,8 +206,9 @@ async def test_clock_skew(realm, server):
     _wait_for_log(server, "clock skew")
 
 
-async def test_new_key_version(realm, server, tmp_path):
-    """Tickets for a new key fail until the keytab is replaced, which needs no restart."""
+async def test_tickets_for_a_new_key_work_once_the_keytab_is_replaced_without_a_restart(
+    realm, server, tmp_path
+):
     fresh = shutil.copy(realm.keytab(SERVICE), tmp_path / "fresh")
     realm.new_key(SERVICE, fresh)
     realm.kinit("ann")
@@ -218,8 +219,9 @@ async def test_new_key_version(realm, server, tmp_path):
     assert await _identity(server, CACHE) == f"ann@{REALM}"
 
 
-async def test_expired_ticket_and_its_renewal(realm, server, tmp_path, monkeypatch):
-    """The server refuses the old token, and a client with a keytab gets a new ticket."""
+async def test_expired_ticket_is_rejected_and_a_keytab_client_gets_a_new_one(
+    realm, server, tmp_path, monkeypatch
+):
     from coord.app.kerberos import Keytab
 
     realm.add("brief")
@@ -236,8 +238,8 @@ async def test_expired_ticket_and_its_renewal(realm, server, tmp_path, monkeypat
     assert refused.type is not UnverifiedTokenError
 
 
-async def test_token_is_good_once_and_only_whole(realm, tmp_path):
-    """Without its keytab, the server asks the client to retry instead."""
+async def test_truncated_and_replayed_tokens_are_rejected(realm, tmp_path):
+    """If the keytab is missing, the error is OverloadedError, so that the client retries."""
     from coord.app.kerberos import Keytab
 
     realm.kinit("ann")
@@ -262,8 +264,7 @@ async def test_tokens_of_one_ticket_share_an_id(realm):
     assert ticket_id(first) == ticket_id(second) != ticket_id(await token_for(b"", "localhost"))
 
 
-def test_damaged_sasl_token(server):
-    """It gets AuthFailed with a null token."""
+def test_malformed_sasl_token_gets_auth_failed_with_a_null_token(server):
     with socket.create_connection(server.address, PATIENCE_S) as connection:
         connection.sendall(jute.handshake() + jute.request(1, 102, jute.buffer(b"\x60\x03abc")))
         received = b"".join(iter(lambda: connection.recv(4_096), b""))
@@ -271,8 +272,8 @@ def test_damaged_sasl_token(server):
     _wait_for_log(server, "the token cannot be verified")
 
 
-async def test_a_principal_without_an_account_is_no_operator(realm, tmp_path):
-    """Not even on loopback, on a server that has no superuser."""
+async def test_principal_without_an_account_cannot_administer_the_cluster(realm, tmp_path):
+    """This holds even on loopback, on a server that has no superuser."""
     with _serving(realm, tmp_path, COORD_AUTH_REQUIRED="true") as node:
         async with connect(_named(node.client), auth=realm.auth("eve")) as eve:
             with pytest.raises(NoAuthError, match="Kerberos principal"):
@@ -281,8 +282,8 @@ async def test_a_principal_without_an_account_is_no_operator(realm, tmp_path):
         assert "permission denied" in _coord(*backup, auth=":".join(realm.auth("eve")[0])).stderr
 
 
-async def test_a_refused_client_may_continue_anonymously(realm, tmp_path):
-    """The requests behind its ticket are served without an identity. A second failure is final."""
+async def test_allow_sasl_failed_clients_serves_a_rejected_client_anonymously(realm, tmp_path):
+    """A second failed login closes the connection."""
     realm.add("stranger/localhost")
     realm.kinit("ann")
     login = jute.buffer(await token_for(b"service=stranger", "localhost"))
@@ -313,9 +314,12 @@ async def test_a_refused_client_may_continue_anonymously(realm, tmp_path):
     ("canonicalize", "shared"),
     [("false", "unknown.test"), ("true", "127.0.0.1"), ("fallback", "127.0.0.1")],
 )
-async def test_name_of_several_servers(realm, tmp_path, monkeypatch, canonicalize, shared):
-    """The ticket is for the server that was reached. The KDC does not know the shared name, or
-    the library resolves it to another server, here localhost."""
+async def test_client_of_a_shared_host_name_gets_a_ticket_for_the_server_it_reached(
+    realm, tmp_path, monkeypatch, canonicalize, shared
+):
+    """The KDC has no principal for the shared name, or the Kerberos library resolves the name to
+    another server, here localhost.
+    """
     from coord.app.kerberos import Keytab
 
     reached = f"{canonicalize}..test"  # The empty label keeps the resolver from sending a query.
@@ -329,8 +333,7 @@ async def test_name_of_several_servers(realm, tmp_path, monkeypatch, canonicaliz
     assert keytab.accept(await token_for(b"", shared, "127.0.0.2")).name == f"ann@{REALM}"
 
 
-async def test_principal_of_several_servers(realm, monkeypatch):
-    """A principal for the name that was dialled is used, although the server has its own."""
+async def test_principal_of_the_dialled_name_is_preferred_to_that_of_the_server(realm, monkeypatch):
     from coord.app.kerberos import Keytab
 
     realm.add("zookeeper/own.test")
@@ -340,8 +343,10 @@ async def test_principal_of_several_servers(realm, monkeypatch):
     assert Keytab(str(realm.keytab(SERVICE)), Naming()).accept(token).name == f"ann@{REALM}"
 
 
-async def test_address_without_a_principal(realm, tmp_path, monkeypatch):
-    """The ticket for the canonical name is kept, as in release 0.3.0."""
+async def test_canonical_name_is_used_if_the_reached_address_has_no_principal(
+    realm, tmp_path, monkeypatch
+):
+    """Release 0.3.0 behaves the same way."""
     from coord.app.kerberos import Keytab
 
     realm.kinit("ann")

@@ -94,8 +94,8 @@ def _client_steps(realm, hosts):
     return results
 
 
-def test_replace_an_ensemble_in_place(realm, tmp_path):
-    """Curator keeps its leadership, and reconnects after its first ticket has expired."""
+def test_curator_keeps_its_leadership_when_coord_replaces_zookeeper_in_place(realm, tmp_path):
+    """The client has to reconnect after its first ticket has expired."""
     realm.add("leader")
     port, log = free_port(), tmp_path / "log"
     hosts, config = f"localhost:{port}", tmp_path / "coord.toml"

@@ -1,4 +1,4 @@
-"""Regular expressions in rules. ZooKeeper 3.8 on Java 17 gives the expected names."""
+"""Regular expressions in auth_to_local rules. Expected names are from ZooKeeper 3.8 on Java 17."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ NAMES = [
 
 
 @pytest.mark.parametrize(("rules", "principal", "name"), NAMES)
-def test_java_meaning(rules, principal, name):
-    """With Python's meaning, each of these was refused or gave another identity."""
+def test_rules_use_java_regex_semantics(rules, principal, name):
+    """With Python's semantics, each of these would be rejected or give another identity."""
     assert Naming(parse_rules(rules), remove_realm=True).name_of(principal, "R") == name
 
 
@@ -45,13 +45,15 @@ def test_java_meaning(rules, principal, name):
         (r"s/\056/-/", "ann-x"),
     ],
 )
-def test_rules_on_which_both_languages_agree(substitution, name):
-    """Release 0.3.0 accepted these. What a group captures matters only if that is used."""
+def test_rules_that_mean_the_same_in_java_and_python_are_accepted(substitution, name):
+    """Release 0.3.0 accepted these. A group that captures differently is harmless if it
+    is unused.
+    """
     naming = Naming(parse_rules(f"RULE:[1:$1]{substitution}"), remove_realm=True)
     assert naming.name_of("ann.x@R", "R") == name
 
 
-def test_syntax_that_only_python_has():
+def test_python_only_regex_syntax_is_accepted():
     """Release 0.3.0 documented Python's syntax."""
     naming = Naming(parse_rules("RULE:[1:$1]s/(?P<n>a{,2})b/$1/"), remove_realm=True)
     assert naming.name_of("aab@R", "R") == "aa"
@@ -77,8 +79,7 @@ def test_syntax_that_only_python_has():
         ("RULE:[1:$1]s/a/b/L DEFAULT", "has L after 1 valid rule"),
     ],
 )
-def test_refusals(rules, reason):
-    """The message names what cannot be translated."""
+def test_unsupported_rule_is_rejected_with_the_reason(rules, reason):
     with pytest.raises(ValueError, match="must") as caught:
         parse_rules(rules)
     assert reason in str(caught.value)

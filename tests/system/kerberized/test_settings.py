@@ -48,8 +48,10 @@ Digest { org.apache.zookeeper.server.auth.DigestLoginModule required user_a="b";
         ("aa@R", r"RULE:[1:$1]s/(a)/$1\$/g", "realm", "a$a$"),
     ],
 )
-def test_names(principal, rules, remove, name):
-    """The first rule that matches gives the short name, to which host and realm are added."""
+def test_principal_is_mapped_to_a_name_by_the_first_matching_rule(principal, rules, remove, name):
+    """The rule gives the short name. The host and the realm are appended unless they are
+    removed.
+    """
     naming = Naming(parse_rules(rules), "host" in remove, "realm" in remove)
     assert naming.name_of(principal, "R") == name
 
@@ -57,8 +59,8 @@ def test_names(principal, rules, remove, name):
 @pytest.mark.parametrize(
     "rules", ["default", "RULE:[1:$2]", "RULE:[1:$]", "RULE:[1:$1]([)", "RULE:[1:$1]s/a/$1/"]
 )
-def test_bad_rules(rules):
-    """They are refused with the configuration, not at a login."""
+def test_invalid_rules_are_rejected_when_they_are_parsed(rules):
+    """The error must appear when the configuration is loaded, not at a login."""
     with pytest.raises(ValueError, match="must"):
         parse_rules(rules)
 
@@ -70,8 +72,7 @@ def test_a_keytab_loses_the_prefixes_that_java_removes(prefix):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_jaas(encoding):
-    """Comments and other sections do not count."""
+def test_keytab_is_read_from_the_named_jaas_section_ignoring_comments(encoding):
     data = JAAS.replace("\n", "\r\n").encode(encoding)
     assert keytab_of(data, "f", "Server") == "/etc/zoo keeper.keytab"
     assert not keytab_of(data, "f", "Digest")
@@ -81,8 +82,10 @@ def test_jaas(encoding):
         keytab_of(JAAS.replace("/etc", "${home}").encode(), "f", "Server")
 
 
-def test_translation():
-    """Only the exact word true counts, as in ZooKeeper. A forgotten JAAS file gets a note."""
+def test_kerberos_settings_are_translated_from_zoo_cfg():
+    """As in ZooKeeper, only lowercase ``true`` enables a setting. A missing JAAS file
+    gets a note.
+    """
     properties = Properties()
     text = b"clientPort=2181\nkerberos.removeHostFromPrincipal=true\n"
     text += b"kerberos.removeRealmFromPrincipal=True"
@@ -105,7 +108,7 @@ def test_translation_of_quoted_rules(slash, quoted):
     assert any("backslashes" in note for note in made.notes) == ("\\" not in quoted)
 
 
-def test_translation_of_a_required_login():
+def test_translating_required_sasl_adds_a_note_about_super_digest_file():
     """Principals can log in at once, but none of them can create the first administrator."""
     properties = Properties()
     properties.load(b"clientPort=2181\nsessionRequireClientSASLAuth=true", "zoo.cfg")
@@ -113,7 +116,7 @@ def test_translation_of_a_required_login():
     assert any("zookeeper.super_digest_file" in note for note in notes)
 
 
-def test_large_native_token():
+def test_native_token_is_accepted_up_to_token_bytes_max():
     """Tickets from Active Directory can be longer than any other credential."""
     lengths = []
 
@@ -128,7 +131,7 @@ def test_large_native_token():
     assert lengths == [TOKEN_BYTES_MAX]
 
 
-def test_credential():
+def test_parse_login_reads_known_options_and_rejects_others():
     """A misspelled option must not fall back on the ticket cache."""
     assert parse_login(b"keytab=/a b, principal=c") == Login("c", "/a b")
     for text in (b"ann", b"keytab=", b"keytabs=/a"):
@@ -136,8 +139,9 @@ def test_credential():
             parse_login(text)
 
 
-async def test_missing_extra(monkeypatch, tmp_path):
-    """The server and the client both say what to install."""
+async def test_server_and_client_name_the_kerberos_extra_if_gssapi_is_missing(
+    monkeypatch, tmp_path
+):
     monkeypatch.setitem(sys.modules, "gssapi", None)
     monkeypatch.delitem(sys.modules, "coord.app.kerberos", raising=False)
     given = {"node.id": 1, "node.dir": str(tmp_path), "auth.keytab": "/keytab"}
@@ -163,7 +167,7 @@ def test_refused_tokens_are_rate_limited(caplog, size, reason):
 
 
 @pytest.mark.needs("gssapi")
-def test_an_unreadable_keytab_is_not_called_missing(monkeypatch, tmp_path):
+def test_unreadable_keytab_is_reported_as_permission_denied(monkeypatch, tmp_path):
     keytab = importlib.import_module("coord.app.kerberos").Keytab(str(tmp_path), Naming())
     monkeypatch.setattr("os.access", lambda _path, mode: mode == os.F_OK)  # Root may read anything.
 

@@ -1,4 +1,4 @@
-"""Which user a principal is, on a hand-driven node whose tokens are just names."""
+"""Mapping of Kerberos principals to users. In these tests, a token is just the principal's name."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def _principal(single, name):
     return peer, peer.call(rq.Auth("kerberos", name.encode()))
 
 
-def test_a_password_user_must_opt_in():
-    """root/laptop@REALM became the administrator root."""
+def test_user_with_a_password_must_opt_in_to_kerberos_logins():
+    """Otherwise the principal root/laptop@REALM could become the administrator root."""
     single, root = _cluster()
     _, reply = _principal(single, "root")
     assert reply.code == FAILED
@@ -55,7 +55,7 @@ def test_a_password_user_must_opt_in():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_opted_in", [False, True])
-def test_a_first_password_ends_kerberos_logins(has_opted_in):
+def test_first_password_closes_kerberos_connections_unless_the_user_opted_in(has_opted_in):
     """A user without a password needs no opt-in, and cannot opt out."""
     single, root = _cluster()
     change(root, "add_user", name="ann", kerberos=has_opted_in or None)
@@ -68,8 +68,8 @@ def test_a_first_password_ends_kerberos_logins(has_opted_in):
 
 
 @pytest.mark.slow
-def test_only_an_operator_opts_in():
-    """A user's right to change its own password does not include this."""
+def test_ordinary_user_cannot_enable_kerberos_for_itself():
+    """The right to change one's own password does not include the opt-in."""
     single, root = _cluster()
     change(root, "add_user", name="ann", password="y")
     opt_in = request("update_user", name="ann", password="z", kerberos=True)
@@ -107,8 +107,10 @@ def test_a_lagging_server_catches_up_before_it_admits():
 
 
 @pytest.mark.parametrize("is_required", [False, True])
-def test_a_server_that_does_not_catch_up_sends_the_client_away(is_required):
-    """Its state would admit the principal as a password user, or refuse it for good."""
+def test_server_that_cannot_catch_up_answers_a_login_with_overloaded(is_required):
+    """With its stale accounts, it would admit the principal as a user who now has a password, or
+    reject it permanently.
+    """
     trio = Trio(kerberos=_Acceptor(), kerberos_require_account=is_required)
     operator, lagging = Peer(trio.leader, "127.0.0.1:1"), trio.follower
     lagging.stop_applying()
@@ -118,8 +120,8 @@ def test_a_server_that_does_not_catch_up_sends_the_client_away(is_required):
     assert [it.code for it in peer.link.received] == [OverloadedError.code]
 
 
-def test_a_server_without_a_quorum_does_not_wait():
-    """`coord status` gave up first, and reported the last running server as unreachable."""
+def test_server_without_a_quorum_answers_a_login_without_waiting():
+    """Otherwise `coord status` would time out and report the last running server as unreachable."""
     trio = Trio(kerberos=_Acceptor())
     for server in trio.servers:
         server.drops = object
@@ -128,7 +130,7 @@ def test_a_server_without_a_quorum_does_not_wait():
 
 
 @pytest.mark.parametrize("server", ["leader", "follower"])
-def test_a_waiting_change_cannot_undo_the_opt_out(server):
+def test_queued_request_of_a_principal_cannot_undo_its_kerberos_opt_out(server):
     """The principal's request is authorized again before its connection is closed."""
     trio = Trio(kerberos=_Acceptor())
     operator = Peer(trio.leader, "127.0.0.1:1")
@@ -142,7 +144,7 @@ def test_a_waiting_change_cannot_undo_the_opt_out(server):
     assert _principal(trio.leader, "root")[1].code == FAILED
 
 
-def test_logged_writes_keep_their_result():
+def test_principal_without_an_opt_in_keeps_its_rights_for_already_logged_writes():
     """Release 0.3.0 logged writes of principals without an opt-in, and replicas must agree."""
     record = msgpack.packb([["admin"], [1, 1, 1, b"salt", b"hash"], 1, [], ""])
     accounts, proven = (
@@ -155,8 +157,8 @@ def test_logged_writes_keep_their_result():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["ann@R", "PC1$@R", "PC1$", "hbase/node1@R"])
-def test_required_account(name):
-    """Deleting the user locks the principal out, instead of lifting its limits."""
+def test_require_account_admits_a_principal_only_while_its_user_exists(name):
+    """Deleting the user must lock the principal out, not lift its restrictions."""
     single, root = _cluster(kerberos_require_account=True)
     assert "auth.kerberos_require_account" in str(_principal(single, name)[1].error())
     change(root, "add_user", name=name)
@@ -178,8 +180,9 @@ def test_required_account(name):
         ("ann@R", {"feature_level": 2}, False),
     ],
 )
-def test_list_and_last_administrator(name, settings, has_login):
-    """Both count a Kerberos login only if it can succeed."""
+def test_user_list_and_last_admin_check_count_only_usable_kerberos_logins(
+    name, settings, has_login
+):
     _, root = _cluster(**settings)
     change(root, "add_user", name=name, add_roles=["admin"])
     users, _ = root.call(rq.Admin(rq.ACCOUNTS, {"kind": "users"})).body
@@ -188,8 +191,8 @@ def test_list_and_last_administrator(name, settings, has_login):
     assert reply.code == (0 if has_login else BadArgumentsError.code)
 
 
-async def test_an_older_server_is_not_asked():
-    """It would report success without storing the opt-in."""
+async def test_client_does_not_send_the_kerberos_option_to_an_older_server():
+    """The server would report success without storing the option."""
 
     class Older(Admin):
         def __init__(self):
@@ -202,8 +205,8 @@ async def test_an_older_server_is_not_asked():
         await Older().update_user("root", kerberos=False)
 
 
-def test_doctor():
-    """It warns once a role exists that a principal without an account would escape."""
+def test_doctor_recommends_require_account_once_a_role_exists():
+    """Roles do not restrict a principal that has no account."""
     _, root = _cluster()
 
     def remedy(**settings):
@@ -218,8 +221,8 @@ def test_doctor():
     assert "upgrade" in remedy(keytab="/k")
 
 
-def test_doctor_warns_of_a_certificate_user_that_a_principal_can_be():
-    """Its operator may never have meant to allow Kerberos."""
+def test_doctor_warns_if_a_principal_can_log_in_as_a_certificate_user():
+    """The operator may not have meant to allow Kerberos logins for that user."""
     _, root = _cluster(kerberos_remove_realm=True)
     settings = {"auth.keytab": "/k", "auth.kerberos_require_account": "true"}
 

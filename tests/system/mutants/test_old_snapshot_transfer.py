@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
     ],
     ids=["old leader", "old follower", "old follower without room"],
 )
-def test_one_upgraded_side_is_enough(old, scenario):
+def test_snapshot_transfer_succeeds_if_only_one_side_is_upgraded(old, scenario):
     """During a rolling upgrade, the other side of a snapshot transfer behaves as in 0.4.0."""
     with Mutant("old", (), "", old).plant(), site() as at:
         scenario(at)

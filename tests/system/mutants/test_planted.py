@@ -1,4 +1,6 @@
-"""The planted bugs of the full stack: each can be planted, and is noticed by name."""
+"""Mutation tests of the whole cluster: each planted bug (mutant) must be caught by a
+named check.
+"""
 
 from __future__ import annotations
 
@@ -53,13 +55,12 @@ IN_PLANS = [name for name in BY_NAME if name not in ledger.ELSEWHERE]
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_every_bug_can_be_planted(mutant: Mutant) -> None:
-    """Each text occurs exactly once, and what it becomes compiles and changes a function."""
+    """The text to replace occurs exactly once, and the result compiles and changes a function."""
     with mutant.plant():
         pass
 
 
-def test_the_bugs_cover_the_known_classes() -> None:
-    """At least 55, named once each, over every class that the full stack can express."""
+def test_mutants_have_unique_names_and_cover_every_applicable_bug_class() -> None:
     names = Counter(mutant.name for mutant in MUTANTS)
     classes = {bug for mutant in MUTANTS for bug in mutant.bugs if bug}
 
@@ -67,8 +68,7 @@ def test_the_bugs_cover_the_known_classes() -> None:
     assert CLASSES - classes == ledger.NOT_HERE.keys()
 
 
-def test_all_changes_of_a_bug_are_made_and_undone() -> None:
-    """Two edits of one module are in force together, and neither is afterwards."""
+def test_all_edits_of_a_mutant_are_applied_together_and_then_undone() -> None:
     module = "coord.store.tables.sessions"
     edits = (
         Edit(module, "return self.info.timeout_ms", "return 11"),
@@ -82,18 +82,19 @@ def test_all_changes_of_a_bug_are_made_and_undone() -> None:
 
 
 @pytest.mark.parametrize("focus", FOCUSES)
-def test_every_kind_of_run_can_be_drawn(focus: str) -> None:
-    """Its faults and settings are those that plans have."""
+def test_plan_for_each_focus_has_only_the_faults_of_that_focus(focus: str) -> None:
+    """A focus is a kind of simulator plan that is tuned to expose certain mutants."""
     assert {fault.kind for fault in draw_in(focus, 1).faults} <= FOCUSES[focus].all_kinds()
     assert {mutant.focus for mutant in MUTANTS} <= {"", *FOCUSES}
 
 
-# --- noticing -----------------------------------------------------------------------------------
+# --- detection ----------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
-def test_a_crash_of_the_mutant_is_no_catch(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A mutant that only raises is missed, and the report says how it ended."""
+def test_mutant_that_only_raises_an_exception_is_reported_as_missed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     crash = one(
         "raises",
         (),
@@ -109,8 +110,10 @@ def test_a_crash_of_the_mutant_is_no_catch(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.slow
-def test_extra_flushes_do_not_make_an_allowed_stop_look_harmful():
-    """The writing client left each working voter just before its slow commit finished."""
+def test_harmless_extra_flushes_do_not_fail_the_slow_commit_regression_plan():
+    """An allowed server stop would look harmful if the writing client left each working voter just
+    before its slow commit finished.
+    """
     (plan,) = keeping.load(keeping.REGRESSIONS / "commit-slower-than-the-probe.json")
     once = "not self._flush_due and not self.stopped"
 
@@ -121,8 +124,10 @@ def test_extra_flushes_do_not_make_an_allowed_stop_look_harmful():
 @pytest.mark.slow
 @pytest.mark.timeout(1800)  # If the recorded seed no longer catches the bug, a search follows.
 @pytest.mark.parametrize("name", sampled(IN_PLANS, SAMPLE))
-def test_a_planted_bug_is_noticed(name: str) -> None:
-    """The recorded run notices it, or, if what seeds mean has shifted, one of a few others."""
+def test_mutant_is_caught_by_a_simulated_run(name: str) -> None:
+    """The recorded seed is tried first. Other seeds follow, in case the plan generator
+    has changed.
+    """
     found = hunting.check(name, runs_max=30 if name in SAMPLE else hunting.CHECK_RUNS_MAX)
 
     assert found.by
@@ -130,13 +135,13 @@ def test_a_planted_bug_is_noticed(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sampled(sorted(ledger.ELSEWHERE), SAMPLE_ELSEWHERE))
-def test_what_no_cluster_shows_is_noticed_elsewhere(name: str) -> None:
-    """``check`` knows where to look, and says by what name."""
+def test_mutant_that_no_plan_exposes_is_caught_by_its_dedicated_scenario(name: str) -> None:
     assert hunting.check(name).by
 
 
-def test_what_nothing_notices_any_more_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a bare core as in a cluster."""
+def test_check_raises_missed_if_a_raft_only_mutant_is_no_longer_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     name = next(iter(ledger.ONLY_BARE))
     monkeypatch.setattr(raft_mutants, "catches", lambda _mutant, _run: None)
 
@@ -147,9 +152,7 @@ def test_what_nothing_notices_any_more_is_missed(monkeypatch: pytest.MonkeyPatch
 # --- the ledger --------------------------------------------------------------------------------
 
 
-def test_all_of_them_have_been_noticed() -> None:
-    """The ledger knows by what name, or why only something else notices it, and of none that is
-    gone."""
+def test_ledger_records_how_each_mutant_is_caught_and_has_no_stale_entries() -> None:
     known = ledger.load()
 
     assert ledger.unexplained() == []
@@ -159,25 +162,23 @@ def test_all_of_them_have_been_noticed() -> None:
     assert [name for name, record in known.items() if record.ran_in < 0] == []
 
 
-def test_enough_that_are_noticed_can_be_found_from_outside() -> None:
-    """The drills on real processes have at least ten to find, in the server and in the client."""
+def test_at_least_ten_caught_mutants_are_marked_for_tests_of_real_processes() -> None:
     drills = [mutant for mutant in MUTANTS if mutant.drill and mutant.name in ledger.load()]
 
     assert len(drills) >= 10
     assert {mutant.side for mutant in drills} == {"client", "server"}
 
 
-def test_the_documentation_lists_the_figures() -> None:
-    """tests/system/mutants/README.md has the table that the ledger makes."""
+def test_readme_contains_the_current_table_of_mutants() -> None:
     assert ledger.table() in Path(__file__).with_name("README.md").read_text()
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.exhaustive
-def test_the_lines_run_where_nothing_fails() -> None:
-    """Most of the changed lines are executed by a few runs that pass: a catch is not owed to code
-    that runs only when things are wrong already. ``python -m tests.system.mutants reach`` looks at
-    all."""
+def test_most_mutated_lines_are_executed_by_passing_runs() -> None:
+    """A mutant must not be caught only through code that runs when something is already wrong.
+    ``python -m tests.system.mutants reach`` checks all mutants.
+    """
     found: set[str] = set()
     for seed in range(3):
         if len(found) < 55:
@@ -186,8 +187,7 @@ def test_the_lines_run_where_nothing_fails() -> None:
     assert len(found) >= 55
 
 
-def test_the_lines_of_a_change_are_known() -> None:
-    """What differs counts, not what surrounds it; an insertion stands for the line before it."""
+def test_locations_of_returns_the_changed_line_or_the_line_before_an_insertion() -> None:
     module = "coord.store.tables.sessions"
     path, line = next(iter(locations_of(Edit(module, "return self.info.address", "return 1"))))
     source = Path(path).read_text().splitlines()
@@ -227,8 +227,9 @@ def broken_node(tmp_path: Path) -> Iterator[_BrokenNode]:
 
 
 @pytest.mark.integration
-async def test_a_real_node_runs_with_a_planted_bug(broken_node: _BrokenNode) -> None:
-    """It serves, and breaks the promise: a set for a version that has passed succeeds."""
+async def test_real_server_with_a_planted_bug_accepts_a_set_with_a_stale_version(
+    broken_node: _BrokenNode,
+) -> None:
     broken_node.wait_ready()
     async with connect(broken_node.client) as client:
         await client.create("/register", b"0")
@@ -239,8 +240,8 @@ async def test_a_real_node_runs_with_a_planted_bug(broken_node: _BrokenNode) -> 
 
 
 @pytest.mark.integration
-def test_a_module_runs_with_a_planted_bug() -> None:
-    """A client's process, for instance."""
+def test_mutants_command_runs_any_python_module_with_a_planted_bug() -> None:
+    """This is how a bug is planted in a client process."""
     name = "retried-under-new-number"
     done = subprocess.run(
         [sys.executable, "-m", "tests.system.mutants", name, "-m", "platform"],

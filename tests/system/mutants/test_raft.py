@@ -1,4 +1,4 @@
-"""Each planted bug is noticed, by name, by an invariant; without it the same run is clean."""
+"""Mutation tests of Raft alone: each planted bug must violate a named invariant."""
 
 from __future__ import annotations
 
@@ -27,13 +27,11 @@ def test_a_planted_bug_is_caught(mutant: Mutant) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("run", RUNS, ids=repr)
-def test_without_a_bug_the_same_run_is_clean(run: Run | Scenario) -> None:
-    """A run that notices a bug notices nothing in its absence."""
+def test_each_recorded_run_passes_without_its_planted_bug(run: Run | Scenario) -> None:
     run()
 
 
-def test_the_planted_bugs_cover_the_known_classes() -> None:
-    """At least 25, each with a name of its own, over every class that the core can express."""
+def test_mutants_have_unique_names_and_cover_every_applicable_bug_class() -> None:
     names = Counter(mutant.name for mutant in MUTANTS)
     classes = {mutant.bug for mutant in MUTANTS}
     elsewhere = {16, 20, 25}
@@ -44,8 +42,7 @@ def test_the_planted_bugs_cover_the_known_classes() -> None:
 
 
 @pytest.mark.uncompiled
-def test_planting_is_undone() -> None:
-    """After the block the core is as before, even if the block raised."""
+def test_planted_bug_is_removed_even_if_the_block_raises() -> None:
     mutant = MUTANTS[0]
     run = mutant.found_by
 
@@ -56,7 +53,7 @@ def test_planting_is_undone() -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_change_must_match_exactly_once() -> None:
+def test_mutation_must_match_exactly_once_and_change_a_function() -> None:
     """A mutant whose line moved or was duplicated is an error, not a silent pass."""
     assert patched("a = 1\n", "1", "2") == "a = 2\n"
     with pytest.raises(ValueError, match="2 times"):

@@ -17,8 +17,7 @@ def _table(page: str, title: str) -> list[list[str]]:
     return [[cell.strip() for cell in row.strip("|").split("|")] for row in rows[2:]]
 
 
-def test_every_planted_bug_is_listed() -> None:
-    """Name, class, rule and invariants, as planted."""
+def test_readme_table_matches_the_raft_mutants() -> None:
     listed = {tuple(row) for row in _table("tests/system/mutants/README.md", "Raft alone")}
 
     assert listed == {
@@ -27,8 +26,7 @@ def test_every_planted_bug_is_listed() -> None:
     }
 
 
-def test_every_invariant_is_listed() -> None:
-    """Every name that may be raised is in the table, and every name there may be raised."""
+def test_documented_invariants_match_those_that_the_code_raises() -> None:
     sources = [*(ROOT / "coord" / "raft").glob("*.py"), *(ROOT / "tests/raft").glob("*.py")]
     sources.append(ROOT / "tests/support/raft_invariants.py")
     raised = set()

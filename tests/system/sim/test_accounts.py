@@ -61,15 +61,14 @@ def _new_password(made):
     )
 
 
-def test_a_change_must_be_what_was_asked_for(made):
-    """The checker rejects a logged password that differs from the one in the request."""
+def test_checker_rejects_a_logged_password_that_differs_from_the_request(made):
     made.history.account_requests[-1].arguments["password"] = "other"
 
     assert _found(made) == ("accounts/unasked", "accounts/lost")
 
 
-def test_a_change_happens_once(made):
-    """The checker rejects two log entries for one request, even if the second changes nothing."""
+def test_checker_rejects_two_log_entries_for_one_account_request(made):
+    """This holds even if the second entry changes nothing."""
     grant = {"action": "grant", "role": "staff", "path": "/a", "access": "write"}
     for _ in range(2):
         request = _change(made, b"role/staff", {"/a": ACCESS["write"]}, **grant)
@@ -81,8 +80,7 @@ def test_a_change_happens_once(made):
     assert _found(made) == ("accounts/unasked",)
 
 
-def test_a_change_is_applied_before_it_is_acknowledged(made):
-    """The checker reports a change as lost if it was acknowledged before its entry was applied."""
+def test_checker_reports_a_change_acknowledged_before_it_is_applied_as_lost(made):
     request = _new_password(made)
     request.complete_us = request.invoke_us
 
@@ -96,7 +94,7 @@ def test_a_change_is_applied_before_it_is_acknowledged(made):
         ({"kind": "users"}, (0, ([{"name": "ann", "roles": ["staff"]}],)), (0, ([],))),
     ],
 )
-def test_a_stale_answer_is_found(made, arguments, right, wrong):
+def test_checker_rejects_a_stale_reply_to_an_account_request(made, arguments, right, wrong):
     """The reply to an account request, such as a list of users or the error that a user exists,
     must reflect every change that completed before the request."""
     request = AccountRequest(arguments, made.now_us, made.now_us + 1, *right)
@@ -120,9 +118,8 @@ def test_only_the_current_password_logs_in(made, password, code, is_right):
     assert _found(made) == (() if is_right else ("accounts/login",))
 
 
-def test_a_write_keeps_its_login(made):
-    """The checker rejects a write whose log entry lacks the identity that its client logged in
-    with. The user's roles would not restrict such a write."""
+def test_checker_rejects_a_write_logged_without_the_identity_of_its_client(made):
+    """The user's roles would not restrict such a write."""
     made.who = None
     made.set("/b", b"x").logins = (made.history.logins[0],)
 

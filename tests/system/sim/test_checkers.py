@@ -25,8 +25,7 @@ def _increments(outcomes: list[Outcome]) -> History:
     return History(ops=ops)
 
 
-def test_a_counter_may_count_what_nobody_knows() -> None:
-    """A counter's final value may or may not include increments whose reply was lost."""
+def test_counter_may_or_may_not_include_an_increment_whose_reply_was_lost() -> None:
     history = _increments([Outcome.OK, Outcome.INFO, Outcome.OK])
 
     assert exactly_once.check_counter(history, "/c", 2) == []
@@ -63,8 +62,7 @@ def _sequence() -> Handmade:
     return made
 
 
-def test_a_sequence_that_adds_up_passes() -> None:
-    """A sequence passes if it has one znode for each acknowledged create, in order."""
+def test_sequence_with_one_znode_for_each_acknowledged_create_passes() -> None:
     made = _sequence()
     names = [p.rpartition("/")[2] for p in made.model.tree.nodes if p.startswith("/q/")]
 
@@ -121,8 +119,9 @@ def _read(start: int, end: int, version: int, value: bytes) -> Call:
         ([_read(0, 1, 1, b"1"), _write(2, 3, b"1", 1)], False),
     ],
 )
-def test_the_search_judges_small_histories(calls: list[Call], verdict: bool) -> None:
-    """The search gives the known verdict on small histories of reads and conditional writes."""
+def test_is_linearizable_gives_the_known_verdict_on_small_histories(
+    calls: list[Call], verdict: bool
+) -> None:
     assert registers.is_linearizable(calls, START) is verdict
 
 
@@ -164,9 +163,7 @@ def _random_calls(stream: random.Random) -> list[Call]:
 
 
 @pytest.mark.slow
-def test_the_search_agrees_with_brute_force() -> None:
-    """``is_linearizable`` agrees with trying every order, on 3,000 random histories of up to 5
-    calls."""
+def test_is_linearizable_agrees_with_brute_force_on_random_histories() -> None:
     stream = random.Random(1)
     verdicts = set()
     for _ in range(3_000):
@@ -178,8 +175,7 @@ def test_the_search_agrees_with_brute_force() -> None:
     assert len(verdicts) == 2
 
 
-def test_the_search_gives_up_in_time() -> None:
-    """The search returns None when it reaches its step limit."""
+def test_is_linearizable_returns_none_at_its_step_limit() -> None:
     calls = [_write(0, FOREVER, b"%d" % at, None) for at in range(20)]
     calls.append(_read(1, 2, 99, b"99"))
 
@@ -209,8 +205,7 @@ def _sent_again() -> tuple[History, Repeat]:
     return History(ops=[op], repeats=[again]), again
 
 
-def test_a_repeat_with_the_first_answer_passes() -> None:
-    """A resent write passes if it gets its original reply."""
+def test_resent_write_that_gets_its_original_reply_passes() -> None:
     history, _ = _sent_again()
 
     assert exactly_once.check(history) == []
@@ -225,9 +220,9 @@ def test_a_repeat_with_the_first_answer_passes() -> None:
         ({"code": RESULT_UNKNOWN}, "forgotten"),
     ],
 )
-def test_a_repeat_with_another_answer_is_named(change: dict[str, Any], rule: str) -> None:
-    """The checker reports a reply to a resent write that differs from the original reply in
-    revision, code or body, or that says that the result is unknown."""
+def test_resent_write_that_gets_a_different_reply_is_reported(
+    change: dict[str, Any], rule: str
+) -> None:
     history, again = _sent_again()
     for name, value in change.items():
         setattr(again, name, value)
@@ -236,8 +231,7 @@ def test_a_repeat_with_another_answer_is_named(change: dict[str, Any], rule: str
     assert problem.startswith(f"exactly_once/{rule}: ")
 
 
-def test_an_answer_that_was_forgotten_is_named() -> None:
-    """A ``RESULT_UNKNOWN`` reply to a write that the client is still waiting for is reported."""
+def test_result_unknown_reply_to_a_pending_write_is_reported() -> None:
     made = Handmade()
     made.open_session()
     made.create("/r").code = RESULT_UNKNOWN
@@ -265,9 +259,9 @@ def _asked_after(outcome: str, seq: int, revision: int = 0) -> list[str]:
     ("outcome", "seq", "revision"),
     [("applied", 2, 3), ("not applied", 3, 0), ("unknown", 2, 0), ("not yet", 2, 0)],
 )
-def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> None:
-    """A query about a write's outcome may be answered with the true outcome, "unknown" or "not
-    yet". The checker accepts all three."""
+def test_write_outcome_query_may_return_the_true_outcome_unknown_or_not_yet(
+    outcome: str, seq: int, revision: int
+) -> None:
     assert _asked_after(outcome, seq, revision) == []
 
 
@@ -275,9 +269,9 @@ def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> N
     ("outcome", "seq", "revision"),
     [("applied", 2, 2), ("applied", 3, 4), ("not applied", 2, 0)],
 )
-def test_a_false_fate_is_named(outcome: str, seq: int, revision: int) -> None:
-    """The checker reports an answer about a write's outcome that gives the wrong revision, or that
-    is wrong about whether the write was applied."""
+def test_wrong_answer_to_a_write_outcome_query_is_reported(
+    outcome: str, seq: int, revision: int
+) -> None:
     (problem,) = _asked_after(outcome, seq, revision)
 
     assert problem.startswith("exactly_once/fate: ")

@@ -97,10 +97,9 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
         (_one_node_applies_something_else, ("kill",), ("equal-digests",)),
     ],
 )
-def test_a_broken_promise_is_noticed(
+def test_simulator_detects_each_deliberately_broken_assumption(
     alter: Callable[[Cluster], None], faults: tuple[str, ...], names: tuple[str, ...]
 ) -> None:
-    """For each broken assumption, at least one seed violates a rule that is meant to detect it."""
     found: list[str] = []
     for seed in SEEDS:
         found += run_plan(_plan(seed, *faults), alter=alter).problems

@@ -31,9 +31,7 @@ _settings = settings(
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("examples", sampled([EXAMPLES_IN_CI, EXAMPLES], [EXAMPLES_IN_CI]))
-def test_drawn_plans_hold(examples: int) -> None:
-    """No generated plan violates an invariant or a checker's rule."""
-
+def test_generated_plans_violate_no_invariant_or_checker_rule(examples: int) -> None:
     @settings(_settings, max_examples=examples)
     @given(plans())
     def holds(plan: Plan) -> None:
@@ -46,8 +44,8 @@ def test_drawn_plans_hold(examples: int) -> None:
 
 @settings(max_examples=50, deadline=None)
 @given(plans())
-def test_a_plan_survives_its_file(plan: Plan) -> None:
-    """A generated plan is unchanged by a round trip through JSON, so a failure can be replayed."""
+def test_generated_plan_round_trips_through_json(plan: Plan) -> None:
+    """A failure is replayed from its JSON file."""
     assert from_json(to_json(plan)) == plan
 
 
@@ -56,9 +54,7 @@ def _breaks_if_struck_twice(plan: Plan) -> Result:
     return Result(plan, broken if len(plan.faults) > 1 else [])
 
 
-def test_every_night_draws_other_plans() -> None:
-    """The nightly search runs the requested number of plans, and its seed determines them.
-    Different seeds share only a few plans."""
+def test_seed_of_the_nightly_search_determines_its_plans() -> None:
     nights: list[list[str]] = [[], [], []]
 
     for seed, night in zip((1, 2, 1), nights, strict=True):
@@ -73,8 +69,7 @@ def test_every_night_draws_other_plans() -> None:
     assert nights[0] == nights[2]
 
 
-def test_a_nights_failure_is_shrunk() -> None:
-    """The nightly search stops at the first failure and also reports the shrunk plan."""
+def test_nightly_search_stops_at_the_first_failure_and_shrinks_it() -> None:
     tally = drawn.look(1, 100, _breaks_if_struck_twice)
 
     first, smallest = tally.failed
@@ -82,6 +77,5 @@ def test_a_nights_failure_is_shrunk() -> None:
     assert len(first.plan.faults) > len(smallest.plan.faults) == 2
 
 
-def test_a_night_ends_in_time() -> None:
-    """The nightly search starts no plan after its time limit."""
+def test_nightly_search_starts_no_plan_after_its_time_limit() -> None:
     assert drawn.look(1, 100, _breaks_if_struck_twice, seconds_max=0).runs == 0

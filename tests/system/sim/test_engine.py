@@ -106,8 +106,7 @@ def test_a_cancelled_event_does_not_run() -> None:
     assert ran == []
 
 
-def test_a_loop_without_time_is_caught() -> None:
-    """The kernel fails if events keep scheduling events without the clock advancing."""
+def test_kernel_fails_on_an_endless_chain_of_zero_delay_events() -> None:
     kernel = Kernel(1)
 
     def again() -> None:
@@ -132,8 +131,7 @@ def test_streams_depend_on_seed_and_name_only() -> None:
 # --- processes ----------------------------------------------------------------------------------
 
 
-def test_a_dead_process_gets_nothing_even_after_its_restart() -> None:
-    """A timer that was set before a crash does not fire after the restart."""
+def test_timer_set_before_a_crash_does_not_fire_after_the_restart() -> None:
     kernel, ran = Kernel(1), list[int]()
     process = Process(kernel, "p")
     process.start()
@@ -180,8 +178,7 @@ def test_killed_ends_the_process_at_that_point() -> None:
     assert not process.alive
 
 
-def test_a_drifting_clock_drifts() -> None:
-    """A fast clock runs ahead of true time, and its timers fire early."""
+def test_fast_clock_runs_ahead_and_its_timers_fire_early() -> None:
     kernel = Kernel(1)
     process = Process(kernel, "p")
     process.clock.rate_ppm = 100_000
@@ -194,8 +191,7 @@ def test_a_drifting_clock_drifts() -> None:
     assert process.clock.monotonic_ms() == 1_100
 
 
-def test_a_clock_that_changes_its_pace_does_not_step() -> None:
-    """Neither a change of rate nor a step of the wall clock makes monotonic time jump."""
+def test_rate_change_and_wall_clock_step_do_not_make_monotonic_time_jump() -> None:
     kernel = Kernel(1)
     clock = Process(kernel, "p").clock
     kernel.run_until(10 * US_PER_S)
@@ -296,9 +292,7 @@ def test_a_clogged_path_delivers_late_and_in_order() -> None:
     assert two.heard == ["hello", 1, 2, 3]
 
 
-def test_a_killed_process_is_heard_of_and_a_dark_machine_is_not() -> None:
-    """When a process is killed, its peer gets EOF. When its machine loses power, the peer notices
-    nothing until the machine restarts."""
+def test_peer_sees_a_kill_at_once_but_a_power_loss_only_after_the_restart() -> None:
     kernel, one, two = _pair()
     two.process.crash()
     kernel.run_until(kernel.now_us + US_PER_S // 2)
@@ -313,8 +307,7 @@ def test_a_killed_process_is_heard_of_and_a_dark_machine_is_not() -> None:
     assert one.heard == ["welcome", "end"]
 
 
-def test_a_dial_to_nobody_fails() -> None:
-    """A dial to a dead process is refused, and a dial to a paused process times out."""
+def test_dial_to_a_dead_or_paused_process_fails() -> None:
     kernel, one, two = _pair()
     two.process.crash()
     one.dial("b")
@@ -333,8 +326,7 @@ def test_a_dial_to_nobody_fails() -> None:
     assert two.heard[heard:] == ["hello", "end"]
 
 
-def test_a_dial_ends_with_the_life_that_made_it() -> None:
-    """A paused listener's late answer does not reach a dialler that has restarted since."""
+def test_late_answer_to_a_dial_does_not_reach_a_restarted_process() -> None:
     kernel, one, two = _pair()
     two.process.pause()
     one.dial("b")
@@ -348,8 +340,7 @@ def test_a_dial_ends_with_the_life_that_made_it() -> None:
     assert one.heard[heard:] == []
 
 
-def test_an_end_that_pauses_reading_gets_everything_later() -> None:
-    """An end that pauses reading receives all items and the EOF in order when it resumes."""
+def test_paused_reader_gets_all_items_and_eof_in_order_when_it_resumes() -> None:
     kernel, one, two = _pair()
     assert two.end is not None
     two.end.pause_reading()
@@ -409,8 +400,7 @@ def test_writes_that_wait_share_one_transaction() -> None:
     assert done == [0, 1, 2, 3, 4]
 
 
-def test_a_crash_leaves_a_transaction_whole_or_not_at_all() -> None:
-    """A crash keeps all or none of the transaction in progress, and loses the queued writes."""
+def test_crash_keeps_all_or_none_of_a_transaction_and_loses_queued_writes() -> None:
     outcomes = set()
     for seed in range(30):
         kernel, process, log, writer = _disk(seed)
@@ -426,8 +416,7 @@ def test_a_crash_leaves_a_transaction_whole_or_not_at_all() -> None:
     assert outcomes == {(), (1,)}
 
 
-def test_a_stalled_disk_answers_late_and_a_failed_one_says_so() -> None:
-    """A stalled disk delays a write's callback. If the disk fails, the callback gets the error."""
+def test_stalled_disk_delays_the_callback_and_a_failed_disk_passes_it_the_error() -> None:
     kernel, _, log, writer = _disk(1)
     errors: list[BaseException | None] = []
     writer.stalled_until_us = US_PER_S
@@ -455,7 +444,7 @@ def _peers(conditions: Conditions | None = None) -> tuple[Kernel, _Party, _Party
 
 
 def test_a_throttled_path_delivers_bytes_at_its_rate() -> None:
-    """A large write arrives in parts, and a small one behind it shares a read with its end."""
+    """A large write arrives in parts, and its last part is read together with the next write."""
     kernel, one, two = _peers(Conditions(delay_us_min=0, delay_us_max=1))
     one.network.throttle("a", "b", 100_000, US_PER_S)
     _writes(one, b"x" * 200_001, b"y")
@@ -522,7 +511,7 @@ def test_streams_share_an_uplink_equally() -> None:
 
 
 @pytest.mark.parametrize("way", ["reset", "closed by the receiver", "healed"])
-def test_a_clogged_uplink_becomes_free(way: str) -> None:
+def test_reset_close_or_healing_frees_the_uplink_for_the_other_stream(way: str) -> None:
     kernel, first, second, two, three = _shared_uplink()
     for end in (first, second):
         end.write(bytes(140_000))

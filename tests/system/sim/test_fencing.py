@@ -93,8 +93,9 @@ def _nobody_is_seen(made: Handmade) -> None:
         (_somebody_stays_in_the_queue, "orphan"),
     ],
 )
-def test_a_broken_hold_is_named(spoil: Callable[[Handmade], None], rule: str) -> None:
-    """Each corruption of a valid history is reported under the rule that it breaks."""
+def test_invalid_lock_history_is_reported_under_the_rule_it_breaks(
+    spoil: Callable[[Handmade], None], rule: str
+) -> None:
     made = _legal()
 
     spoil(made)
@@ -103,9 +104,8 @@ def test_a_broken_hold_is_named(spoil: Callable[[Handmade], None], rule: str) ->
     assert any(problem.startswith(f"fencing/{rule}: ") for problem in found), found
 
 
-def test_clocks_beyond_their_bounds_leave_only_the_token() -> None:
-    """Acting on a lost hold is not reported if clocks drifted more than is supported, because
-    mutual exclusion is not guaranteed then."""
+def test_acting_on_a_lost_lock_is_not_reported_if_clock_drift_is_excessive() -> None:
+    """Mutual exclusion is not guaranteed beyond the supported drift."""
     made = _legal()
     _acts_too_late(made)
     made.history.clocks_within_bounds = False

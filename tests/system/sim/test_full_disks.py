@@ -34,11 +34,10 @@ def _writes_of_a_second(cluster: Cluster) -> int:
     [(1, 0, True), (2, 0, False), (1, 1, False)],
     ids=["one full", "two full", "one full, one down"],
 )
-def test_every_node_refuses_writes_before_full_disks_end_the_majority(
+def test_writes_are_rejected_unless_a_majority_is_running_and_has_disk_space(
     full: int, down: int, goes_on: bool
 ) -> None:
-    """Writes are refused unless a majority of the servers is running and has disk space, even if
-    the leader has space. They resume when space is freed."""
+    """This holds even if the leader has space. Writes resume when space is freed."""
     plan = Plan(1, clients=6, library_every=0, programs=("register",), think_ms=300)
     cluster = Cluster(plan)
     with in_force(plan):

@@ -21,9 +21,8 @@ def _cluster(nodes: int, core: int) -> Cluster:
 
 
 @pytest.mark.slow
-def test_a_bare_majority_will_do() -> None:
-    """If no server has lost data, ``choose_core`` picks a bare majority to heal first. The seed
-    ``Plan.core`` decides which servers are in it."""
+def test_choose_core_picks_a_bare_majority_if_no_server_has_lost_data() -> None:
+    """The seed ``Plan.core`` decides which servers are picked."""
     cores = set()
     for number in range(8):
         cluster = _cluster(3, number)
@@ -35,8 +34,7 @@ def test_a_bare_majority_will_do() -> None:
 
 
 @pytest.mark.slow
-def test_a_lost_disk_does_not_count() -> None:
-    """If one of three servers has its disk wiped, the core includes both other servers."""
+def test_choose_core_includes_both_other_servers_if_one_is_wiped() -> None:
     for number in range(6):
         cluster = _cluster(3, number)
         cluster.members[2].wipe()
@@ -44,8 +42,8 @@ def test_a_lost_disk_does_not_count() -> None:
         assert choose_core(cluster) in ([1, 3], [1, 2, 3])
 
 
-def test_who_lacks_committed_entries_cannot_lead_the_core() -> None:
-    """If two of three disks are wiped, no subset can make progress, so all servers are chosen."""
+def test_choose_core_picks_all_servers_if_two_of_three_are_wiped() -> None:
+    """No subset of the servers could make progress."""
     cluster = _cluster(3, 0)
     cluster.members[1].wipe()
     cluster.members[2].wipe()
@@ -53,8 +51,7 @@ def test_who_lacks_committed_entries_cannot_lead_the_core() -> None:
     assert choose_core(cluster) == [1, 2, 3]
 
 
-def test_the_others_are_out_of_reach() -> None:
-    """Each server outside the chosen majority is down, or cut off from it in both directions."""
+def test_banish_stops_or_isolates_every_server_outside_the_chosen_majority() -> None:
     cluster = _cluster(5, 3)
     core = choose_core(cluster)
     banish(cluster, core)
@@ -67,9 +64,8 @@ def test_the_others_are_out_of_reach() -> None:
         )
 
 
-def test_a_leader_deposed_in_peace_is_noticed() -> None:
-    """The check ``healthy-leaders-stay`` fails if a healthy leader steps down. The test causes that
-    by telling every server that its process was stalled for 5 s."""
+def test_settled_check_fails_if_a_healthy_leader_steps_down() -> None:
+    """A faked stall of 5 s on every server makes the leader step down."""
     cluster = _cluster(3, 0)
     settled = Settled(cluster)
     settled.check()

@@ -23,9 +23,7 @@ FAULTS = (
 
 
 @pytest.mark.parametrize("seed", sampled([1, 2], [1]))
-def test_every_checker_holds(seed):
-    """All checkers pass when the client library, a ZooKeeper client and a native client send writes
-    that span several log entries while leaders fail."""
+def test_checkers_pass_for_writes_that_span_log_entries_while_leaders_fail(seed):
     plan = Plan(seed, level=FEATURE_LEVEL, clients=4, zookeeper_every=2, faults=FAULTS)
     plan.programs, plan.library_every = ("bulk", "bulk", "bulk", "user"), 3
     plan.knobs = Knobs(command_bytes=3_000, step_operations=2, listed_names=2)

@@ -58,7 +58,9 @@ def without_vote(action, node):
 
 @pytest.mark.parametrize("action", ["remove", "demote", RECONFIGURE])
 @pytest.mark.parametrize("is_forwarded", [False, True])
-def test_a_change_just_after_a_voter_froze_is_refused(cluster, action, is_forwarded):
+def test_removing_a_healthy_voter_is_rejected_just_after_another_one_froze(
+    cluster, action, is_forwarded
+):
     """The two healthy servers remain a majority, and can remove the frozen one instead."""
     leader, healthy, frozen = leader_first(cluster)
     asked = healthy if is_forwarded else leader
@@ -89,7 +91,7 @@ def test_a_leader_confirms_its_own_removal_before_it_steps_down(cluster):
     assert voters_of(follower) == {1, 2, 3} - {leader.id}
 
 
-def test_a_leader_that_steps_down_before_the_answers_arrive_says_so(cluster):
+def test_change_fails_with_not_leader_if_the_leader_steps_down_before_voters_reply(cluster):
     """Nothing was appended, so the client may repeat the request."""
     leader, *followers = leader_first(cluster)
 
@@ -102,7 +104,6 @@ def test_a_leader_that_steps_down_before_the_answers_arrive_says_so(cluster):
 
 
 def test_a_dry_run_changes_nothing(cluster):
-    """It is answered at once."""
     leader, follower, _ = leader_first(cluster)
 
     ((before, after),) = ask(leader, {**without_vote("remove", follower.id), "dry_run": True})

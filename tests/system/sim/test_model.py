@@ -58,8 +58,8 @@ def test_an_acl_decides_who_may_read(kind: str) -> None:
     assert made.model.tree.read(kind, "/r", who=ANN)[0] == OK
 
 
-def test_conditions_of_a_transaction_need_to_read() -> None:
-    """A transaction's conditions need READ permission, because their results reveal the znode."""
+def test_transaction_conditions_need_read_permission() -> None:
+    """Their results reveal information about the znode."""
     made = _restricted(OWN)
     for condition in ((CHECK, "/r", -1), (COMPARE, "/r", "version", "=", 0)):
         refused = made.multi(condition)
@@ -67,16 +67,14 @@ def test_conditions_of_a_transaction_need_to_read() -> None:
         assert refused.body == ((NO_AUTH,),)
 
 
-def test_whoever_may_read_need_not_be_able_to_write() -> None:
-    """READ permission does not allow a write."""
+def test_read_permission_does_not_allow_a_write() -> None:
     made = _restricted(READ_ONLY)
 
     assert made.get("/r").code == OK
     assert made.set("/r", b"1").code == NO_AUTH
 
 
-def test_changes_say_whom_they_are_hidden_from() -> None:
-    """A change is marked as hidden exactly if an unauthenticated watcher may not read its znode."""
+def test_change_is_marked_hidden_if_an_anonymous_watcher_may_not_read_the_znode() -> None:
     made = _restricted(OWN)
     assert [change.hidden for change in made.model.tree.changes] == [True]
     made.who = ANN
@@ -86,7 +84,7 @@ def test_changes_say_whom_they_are_hidden_from() -> None:
     assert [change.hidden for change in made.model.tree.changes] == [False]
 
 
-def test_a_failed_transaction_hides_nothing() -> None:
+def test_failed_transaction_marks_no_path_as_hidden_from_watchers() -> None:
     """Otherwise the watch checker would excuse the loss of earlier events at the same path."""
     made = _restricted(OWN)
     before = dict(made.model.tree.hidden_at)
@@ -99,8 +97,7 @@ def test_a_failed_transaction_hides_nothing() -> None:
     assert made.model.tree.hidden_at == before
 
 
-def test_a_listing_in_pages() -> None:
-    """A page lists the children after the given name and says whether more follow."""
+def test_children_page_starts_after_the_given_name_and_reports_if_more_follow() -> None:
     made = _restricted(WORLD)
     for name in "abc":
         made.create(f"/r/{name}")

@@ -34,9 +34,7 @@ def _stats(made: Handmade) -> bytes:
     return made.model.tree.nodes[STATS].data
 
 
-def test_a_subtree_is_counted_when_its_count_begins_and_from_then_on() -> None:
-    """A quota's stats znode starts with the subtree's existing znodes and bytes, and later writes
-    update these counts. The stats znode's version stays 0."""
+def test_quota_stats_count_the_existing_subtree_and_later_writes() -> None:
     made = _limited(b"count=9,bytes=99")
     assert _stats(made) == b"count=2,bytes=3"
 
@@ -61,7 +59,7 @@ def test_a_subtree_is_counted_when_its_count_begins_and_from_then_on() -> None:
         (b"byteHardLimit=1", (SET, "/q", b"123", -1), OK),
     ],
 )
-def test_a_hard_limit_refuses_what_leaves_more(
+def test_hard_quota_rejects_a_write_that_leaves_usage_above_the_limit(
     limits: bytes, writes: tuple[object, ...], code: int
 ) -> None:
     """A hard limit refuses a write only if the write changes the limited quantity and leaves it
@@ -101,9 +99,8 @@ def _membership(*members: tuple[int, int, str, str]) -> bytes:
     return b"".join(parts)
 
 
-def test_a_membership_is_published_by_its_addresses() -> None:
-    """/zookeeper/config lists voters as participants and learners as observers. It is empty if any
-    member lacks a usable address."""
+def test_zookeeper_config_lists_voters_as_participants_and_learners_as_observers() -> None:
+    """/zookeeper/config is empty if any member lacks a usable address."""
     voter, learner = (1, 0, "n1:7000", "n1:1"), (2, 1, "n2:7000", "n2:1")
 
     assert published(_membership(voter, learner)) == (
@@ -113,9 +110,7 @@ def test_a_membership_is_published_by_its_addresses() -> None:
     assert published(_membership(voter, (2, 0, "n2:7000", "0.0.0.0:1"))) == b""
 
 
-def test_the_published_membership_changes_when_it_reads_otherwise() -> None:
-    """/zookeeper/config gets a new version and revision only when the member list in it changes. An
-    unusable address makes it empty."""
+def test_zookeeper_config_gets_a_new_version_only_when_its_content_changes() -> None:
     model = Model()
     one = _membership((1, 0, "n1:7000", "n1:1"))
 
@@ -129,8 +124,7 @@ def test_the_published_membership_changes_when_it_reads_otherwise() -> None:
     assert (node.data, node.version, node.mzxid) == (b"", 2, 3)
 
 
-def test_a_wrong_count_is_named() -> None:
-    """The ``counts`` checker accepts correct counts at any revision and reports a wrong one."""
+def test_counts_checker_accepts_correct_counts_and_reports_a_wrong_one() -> None:
     made = Handmade()
     made.open_session()
     made.create("/a")

@@ -109,16 +109,17 @@ def _set_again(made: Handmade) -> list[Any]:
 
 
 @pytest.mark.parametrize("told", [_armed, _standing, _set_again])
-def test_what_a_correct_service_fires_passes(told: Callable[[Handmade], list[Any]]) -> None:
-    """Correct events of one-shot, persistent and restored watches pass."""
+def test_correct_events_of_one_shot_persistent_and_restored_watches_pass(
+    told: Callable[[Handmade], list[Any]],
+) -> None:
     made = _log()
     told(made)
 
     assert watches.check(made.history) == []
 
 
-def test_a_watch_that_was_not_armed_cannot_be_missed() -> None:
-    """A ``get`` of a missing znode sets no watch, so no event is expected when it is created."""
+def test_no_event_is_expected_after_a_get_of_a_missing_znode() -> None:
+    """Such a ``get`` sets no watch."""
     made = _log()
     _items(made, Asked(1, "get", "/x"), Replied(1, NO_NODE, 3), Replied(READ, 0, 8))
 
@@ -171,8 +172,9 @@ def _told_twice_of_the_end(items: list[Any]) -> None:
         (_told_twice_of_the_end, "once"),
     ],
 )
-def test_a_false_one_shot_is_named(spoil: Callable[[list[Any]], None], rule: str) -> None:
-    """Each repeated, missing, late or invented event of a one-shot watch is reported."""
+def test_repeated_missing_late_or_invented_one_shot_event_is_reported(
+    spoil: Callable[[list[Any]], None], rule: str
+) -> None:
     made = _log()
 
     spoil(_armed(made))
@@ -211,8 +213,9 @@ def _hears_of_children(items: list[Any]) -> None:
         (_hears_of_children, "once"),
     ],
 )
-def test_a_false_standing_watch_is_named(spoil: Callable[[list[Any]], None], rule: str) -> None:
-    """Each missing, late, repeated or unwanted event of a recursive watch is reported."""
+def test_missing_late_repeated_or_unwanted_recursive_watch_event_is_reported(
+    spoil: Callable[[list[Any]], None], rule: str
+) -> None:
     made = _log()
 
     spoil(_standing(made))
@@ -233,8 +236,9 @@ def test_a_false_standing_watch_is_named(spoil: Callable[[list[Any]], None], rul
         lambda items: items.insert(1, Fired(CREATED, "/y", -1)),
     ],
 )
-def test_watches_set_again_wrongly_are_named(spoil: Callable[[list[Any]], None]) -> None:
-    """A restored watch is reported if it omits a missed change or fires without a change."""
+def test_restored_watch_that_omits_or_invents_a_change_is_reported(
+    spoil: Callable[[list[Any]], None],
+) -> None:
     made = _log()
 
     spoil(_set_again(made))
@@ -243,8 +247,7 @@ def test_watches_set_again_wrongly_are_named(spoil: Callable[[list[Any]], None])
     assert any(problem.startswith("watches/rearmed: ") for problem in found), found
 
 
-def test_a_watch_set_again_and_forgotten_is_named() -> None:
-    """A restored watch that does not fire immediately must fire for the next change."""
+def test_restored_watch_that_misses_the_next_change_is_reported() -> None:
     made = _log()
     items = _items(made, Asked(-8, "set_watches", since=3, armed=(("data", "/t/a"),)))
     items += [Replied(-8, 0, 3), Replied(READ, 0, 8)]
@@ -283,8 +286,7 @@ def _taken_back(made: Handmade) -> list[Any]:
     )
 
 
-def test_watches_taken_back_are_silent() -> None:
-    """No event is expected from a watch after it has been removed."""
+def test_no_event_is_expected_from_a_removed_watch() -> None:
     made = _log()
     _taken_back(made)
 
@@ -302,8 +304,9 @@ def test_watches_taken_back_are_silent() -> None:
         (17, Fired(CREATED, "/x", 8), "once"),
     ],
 )
-def test_a_false_answer_about_watches_is_named(position: int, item: Any, rule: str) -> None:
-    """A wrong reply about whether a watch exists, or an event after its removal, is reported."""
+def test_wrong_check_or_remove_watches_reply_or_event_after_removal_is_reported(
+    position: int, item: Any, rule: str
+) -> None:
     made = _log()
     items = _taken_back(made)
 
@@ -316,8 +319,8 @@ def test_a_false_answer_about_watches_is_named(position: int, item: Any, rule: s
     assert any(problem.startswith(f"watches/{rule}: ") for problem in found), found
 
 
-def test_what_nobody_created_is_there() -> None:
-    """Restoring a watch on / or /zookeeper fires no event, although no log entry created them."""
+def test_no_event_is_expected_when_a_watch_on_a_built_in_znode_is_restored() -> None:
+    """The znodes / and /zookeeper exist although no log entry created them."""
     made = _log()
     _items(
         made,

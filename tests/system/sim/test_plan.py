@@ -41,8 +41,7 @@ DELAYS_TO_BE_SERVED: Final = 10
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
-def test_a_plan_goes_to_json_and_back(seed: int) -> None:
-    """A plan is unchanged by a round trip through JSON, and missing fields get their defaults."""
+def test_plan_round_trips_through_json_and_missing_fields_get_defaults(seed: int) -> None:
     plan = draw(seed)
 
     assert from_json(to_json(plan)) == plan
@@ -58,15 +57,17 @@ def test_a_plan_goes_to_json_and_back(seed: int) -> None:
         {"seed": 1, "knobs": {"volume": 11}},
     ],
 )
-def test_what_no_plan_has_is_refused(data: dict[str, object]) -> None:
-    """A plan with an unknown field, fault, phase or setting is refused instead of being misread."""
+def test_plan_with_an_unknown_field_fault_phase_or_setting_is_rejected(
+    data: dict[str, object],
+) -> None:
     with pytest.raises(ValueError, match="no"):
         from_json(json.dumps(data))
 
 
-def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
-    """Every kind of fault is implemented, as is every phase (a moment that a fault can wait for).
-    The seeds draw every kind, phase and target role, except those reserved for targeted tests."""
+def test_every_fault_kind_role_and_phase_is_implemented_and_generated() -> None:
+    """A phase is a moment that a fault can wait for. Kinds and phases that are reserved for
+    targeted tests are not generated.
+    """
     faults = [fault for seed in SEEDS for fault in draw(seed).faults]
 
     drawn = {*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS, *LINK_FAULTS}
@@ -77,8 +78,7 @@ def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
     assert {*PHASES, *DIRECTED_PHASES} == {"", *IN_PHASE}
 
 
-def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
-    """Each setting is lowered in some plans and keeps its default in others."""
+def test_each_setting_is_lowered_in_some_plans_and_default_in_others() -> None:
     drawn = [draw(seed).knobs for seed in SEEDS]
 
     for name in (*TINY, *LARGE):
@@ -88,9 +88,8 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
 
 
 @pytest.mark.slow
-def test_what_few_runs_have_changes_nothing_else() -> None:
-    """The optional workloads and faults that ``draw_at_level_1`` adds to some base plans
-    (``draw_usual``) come from fixed lists, and leave the base plan's workloads unchanged."""
+def test_optional_workloads_and_faults_leave_the_base_workloads_unchanged() -> None:
+    """``draw_at_level_1`` adds them, from fixed lists, to some base plans of ``draw_usual``."""
     more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
 
     assert len(SEEDS) // 4 < len(more) < len(SEEDS)
@@ -129,9 +128,7 @@ def test_zookeeper_reads_are_linearizable_in_some_plans() -> None:
     assert any(plan.read_only for plan in chosen)
 
 
-def test_most_clients_wait_until_they_can_have_been_served() -> None:
-    """In some plans, but under a fifth, clients time out so soon that they may leave a server
-    before it can reply."""
+def test_under_a_fifth_of_plans_let_clients_time_out_before_a_server_can_reply() -> None:
     plans = [draw(seed) for seed in SEEDS]
     hasty = [
         plan
@@ -143,22 +140,19 @@ def test_most_clients_wait_until_they_can_have_been_served() -> None:
 
 
 @given(number(5, 9), number(100, 100_000))
-def test_numbers_by_digits_are_in_their_range(narrow: int, wide: int) -> None:
-    """The ``number`` strategy stays within its bounds, both of which are inclusive."""
+def test_number_strategy_stays_within_its_inclusive_bounds(narrow: int, wide: int) -> None:
     assert 5 <= narrow <= 9
     assert 100 <= wide <= 100_000
 
 
 @pytest.mark.slow
-def test_numbers_by_digits_shrink_to_the_least_and_reach_the_greatest() -> None:
-    """The ``number`` strategy shrinks towards its lower bound and can reach its upper bound."""
+def test_number_strategy_shrinks_to_its_lower_bound_and_reaches_its_upper_bound() -> None:
     assert find(number(5, 9), lambda value: value > 0) == 5
     assert find(number(5, 9), lambda value: value == 9) == 9
     assert find(number(100, 100_000), lambda value: value > 300) in range(301, 400)
 
 
-def test_a_fault_is_a_value() -> None:
-    """Faults with equal fields are equal and have the same hash."""
+def test_faults_with_equal_fields_are_equal_and_have_the_same_hash() -> None:
     one, other = Fault(1, "kill", pick=3), Fault(1, "kill", pick=3)
 
     assert one == other

@@ -116,8 +116,7 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("situation", list(PLANS))
-def test_a_plan_about_one_thing_comes_by_it_and_holds(situation: str) -> None:
-    """Each plan reaches its situation and violates no invariant or checker's rule."""
+def test_each_plan_reaches_its_rare_situation_and_violates_no_rule(situation: str) -> None:
     result = run_plan(Plan(**{**SMALL, **PLANS[situation]}))
 
     assert not result.problems, keeping.report(result)

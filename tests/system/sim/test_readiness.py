@@ -1,4 +1,4 @@
-"""Checks what servers say about their health against what the simulated cluster can do."""
+"""Compares the servers' health reports with what the simulated cluster can actually do."""
 
 from __future__ import annotations
 
@@ -65,8 +65,10 @@ def returns_with(cluster, handicap):
     return follower
 
 
-def test_a_follower_stops_counting_after_a_burst_that_overloads_its_link(cluster):
-    """The harness stopped another server before the lag could show, and then blamed the report."""
+def test_follower_is_not_ready_after_a_burst_that_overloads_its_link(cluster):
+    """If the rolling-restart harness stopped another server before the lag is visible, it would
+    wrongly blame the health report for the outage.
+    """
     follower = next(it for it in cluster.running() if not it.leads)
     restart = rolling.RollingRestart(cluster)
     restart.start_writing()
@@ -78,8 +80,7 @@ def test_a_follower_stops_counting_after_a_burst_that_overloads_its_link(cluster
 
 
 @pytest.mark.parametrize("handicap", ["no-snapshots", "black-hole"])
-def test_a_follower_that_cannot_catch_up_never_counts(cluster, handicap):
-    """It was ready for ever, and the status advised waiting for it."""
+def test_follower_that_cannot_catch_up_is_not_ready_and_is_reported_as_behind(cluster, handicap):
     follower = returns_with(cluster, handicap)
 
     assert not rolling.poll(cluster, lambda: follower.id not in unready(cluster), 15 * US_PER_S)
@@ -96,8 +97,8 @@ def test_a_follower_that_cannot_catch_up_never_counts(cluster, handicap):
 
 
 @pytest.mark.parametrize("handicap", ["no-snapshots", "black-hole"])
-def test_the_status_explains_an_outage_that_a_stranded_follower_causes(cluster, handicap):
-    """It alternated between "serving" and "an election is in progress", while no write passed."""
+def test_status_reports_stopped_writes_if_the_quorum_needs_a_stuck_follower(cluster, handicap):
+    """The status must not alternate between "serving" and "an election is in progress"."""
     stranded = returns_with(cluster, handicap)
     cluster.kernel.run_until(cluster.kernel.now_us + US_PER_S)
     stopped = next(it for it in cluster.running() if not it.leads and it is not stranded)
@@ -116,8 +117,10 @@ def test_the_status_explains_an_outage_that_a_stranded_follower_causes(cluster, 
     assert rolling.poll(cluster, lambda: diagnose(views(cluster)).serving, 5 * US_PER_S)
 
 
-def test_a_full_disk_counts_only_while_writes_are_refused_anyway(cluster):
-    """Stopping another server made the cluster refuse writes. But deletes need a quorum too."""
+def test_server_with_a_full_disk_is_ready_only_if_writes_are_rejected_anyway(cluster):
+    """With one full disk, stopping another server would make the cluster reject writes. With all
+    disks full, the servers are ready, because deletes still need a quorum.
+    """
     follower = returns_with(cluster, "full-disk")
     cluster.kernel.run_until(cluster.kernel.now_us + 2 * US_PER_S)
 
@@ -132,7 +135,7 @@ def test_a_full_disk_counts_only_while_writes_are_refused_anyway(cluster):
 
 
 def test_a_slow_follower_is_ready_only_once_it_has_the_data(cluster):
-    """It was ready as soon as it heard the leader. Its snapshot's bytes count as progress."""
+    """Contact with the leader is not enough. Received snapshot bytes count as progress."""
     follower = returns_with(cluster, "")
     for other in cluster.members.values():
         cluster.network.throttle(other.process.name, follower.process.name, 15_000)
@@ -159,8 +162,12 @@ def test_a_slow_follower_is_ready_only_once_it_has_the_data(cluster):
         ("no-snapshots", PINGS_LEVEL, True),
     ],
 )
-def test_a_server_that_pings_can_block_does_not_pose_as_old(cluster, handicap, version, can_pose):
-    """The harness hid its lag, and then blamed the status for an outage that pings had caused."""
+def test_harness_does_not_treat_a_server_as_0_4_if_pings_can_block_its_link(
+    cluster, handicap, version, can_pose
+):
+    """Release 0.4.0 sends no pings and reports no lag. The harness would hide the server's lag, and
+    then blame the status for an outage that pings caused.
+    """
     member = cluster.members[2]
     member.process.crash()
     member.version = version
@@ -169,7 +176,7 @@ def test_a_server_that_pings_can_block_does_not_pose_as_old(cluster, handicap, v
     assert rolling.can_pose_as_old(cluster, member.id) is can_pose
 
 
-def test_a_black_hole_excuses_the_status_only_until_a_test_of_the_link_fails(cluster):
+def test_status_may_miss_an_mtu_black_hole_only_until_a_link_test_fails(cluster):
     pass_s(cluster, 3)
     leader = next(it for it in cluster.running() if it.leads)
     path = tuple(it.process.name for it in cluster.running() if not it.leads)
@@ -193,8 +200,10 @@ def test_only_a_release_without_link_tests_may_overlook_a_black_hole(cluster, ve
     assert bool(rolling.untested_black_holes(cluster, 3)) is (version < PINGS_LEVEL)
 
 
-def test_the_leader_refuses_a_removal_that_depends_on_a_stranded_follower(cluster):
-    """The follower answers heartbeats, so --force and ZooKeeper's reconfig stopped the cluster."""
+def test_leader_rejects_a_removal_if_the_new_quorum_needs_a_stuck_follower(cluster):
+    """The follower answers heartbeats but cannot catch up. Without the check, --force or
+    ZooKeeper's reconfig would stop the cluster.
+    """
     stranded = returns_with(cluster, "no-snapshots")
     cluster.kernel.run_until(cluster.kernel.now_us + US_PER_S)
     leader = next(it for it in cluster.running() if it.leads)
@@ -211,8 +220,10 @@ def test_the_leader_refuses_a_removal_that_depends_on_a_stranded_follower(cluste
 
 @pytest.mark.parametrize("fault", rolling.HIDDEN_FAULTS)
 @pytest.mark.parametrize("after_s", [1, 3, 5])
-def test_a_wait_notices_a_fault_that_began_just_before_it(cluster, fault, after_s):
-    """In an idle cluster, at any point between two tests. The status allowed a fatal stop."""
+def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(cluster, fault, after_s):
+    """The cluster is idle, and the fault begins between two periodic disk and link tests. A single
+    status would allow a stop that causes an outage.
+    """
     leader = next(it for it in cluster.running() if it.leads)
     pass_s(cluster, after_s)
     rolling.RollingRestart(cluster).hide(fault, leader, cluster.kernel.now_us + 30 * US_PER_S)
@@ -238,8 +249,8 @@ def test_a_wait_notices_a_fault_that_began_just_before_it(cluster, fault, after_
 
 
 @pytest.mark.parametrize("slow_s", [12, 14, 16, 18])
-def test_a_repaired_disk_is_ready_after_its_next_test(cluster, slow_s):
-    """The repair may come at any point between two tests, or during one."""
+def test_server_is_ready_again_after_its_slow_disk_is_repaired(cluster, slow_s):
+    """The repair may come between two periodic disk tests, or during one."""
     follower = next(it for it in cluster.running() if not it.leads)
     degrading.degrade(cluster, follower, Degradation("slow-disk", 3_500))
     pass_s(cluster, slow_s)
@@ -249,7 +260,7 @@ def test_a_repaired_disk_is_ready_after_its_next_test(cluster, slow_s):
     rolling.check_ready(cluster, cluster.running())
 
 
-def test_a_new_cluster_is_healthy_at_once_and_a_wait_takes_seconds(cluster):
+def test_new_cluster_is_healthy_at_once_and_status_wait_takes_under_8_seconds(cluster):
     assert rolling.poll(cluster, lambda: diagnose(views(cluster)).healthy, US_PER_S // 2)
     began_us = cluster.kernel.now_us
 
@@ -259,7 +270,7 @@ def test_a_new_cluster_is_healthy_at_once_and_a_wait_takes_seconds(cluster):
 
 @pytest.mark.parametrize("nodes", sampled([3, 5], [3]))
 def test_readiness_does_not_flap_under_full_load(nodes):
-    """Also not for a server of a release that reports only its position."""
+    """This also holds if one server reports only the fields that release 0.4.0 has."""
     plan = Plan(2, nodes=nodes, clients=3, depth=4, think_ms=0, programs=("counter", "sequence"))
     plan.level = FEATURE_LEVEL
     plan.network.delay_us_max, plan.disk.write_us_max = 60_000, 100_000

@@ -12,10 +12,10 @@ from tests.system.sim.run import run_plan
 pytestmark = pytest.mark.slow
 
 
-def test_a_refused_read_is_compared_with_the_model():
-    """The checker reports a read that failed with the wrong error, here NoAuth instead of NoNode.
-    The checker needs the read's revision, so the recorder must capture it even though the client
-    library's exceptions do not carry it."""
+def test_checker_reports_a_recorded_read_that_failed_with_the_wrong_error():
+    """The checker needs the read's revision, so the recorder must capture it even though the client
+    library's exceptions do not carry it.
+    """
     clusters = []
     plan = Plan(1, nodes=1, clients=1, library_every=1, programs=("tree",), fault_ms=500)
     assert run_plan(plan, alter=clusters.append).problems == []

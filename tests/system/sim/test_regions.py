@@ -11,5 +11,5 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-def test_a_scenario_holds(name):
+def test_each_wide_area_network_scenario_passes(name):
     SCENARIOS[name](SEED)

@@ -37,17 +37,14 @@ def test_a_legal_history_passes() -> None:
     assert revision_order.check(_legal().history) == []
 
 
-def test_the_tree_that_the_log_makes_passes() -> None:
-    """A history passes if its final tree, including the reserved znodes, equals the tree that the
-    reference model builds from the log."""
+def test_final_tree_that_equals_the_tree_of_the_reference_model_passes() -> None:
     made = _legal()
     made.history.final_tree = {p: (n.data, n.stat()) for p, n in made.model.tree.nodes.items()}
 
     assert revision_order.check(made.history) == []
 
 
-def test_an_unknown_outcome_may_have_happened_or_not() -> None:
-    """An unanswered write is legal with its entry in the log and without it."""
+def test_unanswered_write_is_legal_with_or_without_a_log_entry() -> None:
     made = _legal()
     _of_kind(made, "set")[-1].outcome = Outcome.INFO
     made.history.ops.append(Op("c9", made.session, 99, "set", ("/r", b"?", -1)))
@@ -186,8 +183,9 @@ def _asked_for_the_other_way_round(made: Handmade) -> None:
         (_state_has_more, "state"),
     ],
 )
-def test_an_illegal_history_is_named(spoil: Callable[[Handmade], None], problem: str) -> None:
-    """Each corruption of a valid history is reported under the rule that it breaks."""
+def test_invalid_history_is_reported_under_the_rule_it_breaks(
+    spoil: Callable[[Handmade], None], problem: str
+) -> None:
     made = _legal()
 
     spoil(made)
@@ -198,9 +196,7 @@ def test_an_illegal_history_is_named(spoil: Callable[[Handmade], None], problem:
     )
 
 
-def test_a_write_of_a_dead_generation_has_no_effect() -> None:
-    """The reference model does not execute a write whose sequence number is a repeat or leaves a
-    gap, or whose session generation is outdated."""
+def test_model_skips_a_write_with_a_wrong_sequence_number_or_old_generation() -> None:
     made = _legal()
     session, index = made.session, made.model.index
     for seq, generation in ((made.seq, 1), (made.seq + 5, 1), (made.seq + 1, 0)):
@@ -229,9 +225,8 @@ def _unnumbered() -> Handmade:
     return made
 
 
-def test_writes_without_numbers_are_found_by_their_position() -> None:
-    """The checker finds the log entry of an unanswered write without a sequence number by comparing
-    arguments. The history is also valid if such a write never reached the log."""
+def test_unanswered_write_without_a_sequence_number_is_matched_by_its_arguments() -> None:
+    """The history is also valid if such a write never reached the log."""
     made = _unnumbered()
     assert revision_order.check(made.history) == []
     made.history.ops.insert(
@@ -266,10 +261,9 @@ def _position_of_nobody(made: Handmade) -> None:
         (_position_of_nobody, "lost"),
     ],
 )
-def test_false_writes_without_numbers_are_named(
+def test_lost_altered_or_invented_write_without_a_sequence_number_is_reported(
     spoil: Callable[[Handmade], None], problem: str
 ) -> None:
-    """A lost, altered or invented write is reported even without sequence numbers."""
     made = _unnumbered()
 
     spoil(made)
@@ -282,7 +276,9 @@ def test_false_writes_without_numbers_are_named(
 
 @pytest.mark.parametrize("is_own_write", [False, True])
 def test_a_multi_read_may_miss_only_a_write_that_its_session_has_not_seen(is_own_write):
-    """A long one reads a pinned tree, and its reply names the revision at its end."""
+    """A long multi-read uses the tree as of its start, but its reply has the revision at
+    its end.
+    """
     made = _legal()
     read = made.get("/r")
     read.kind, read.args, read.session = "multi_read", ((("get", "/r"),),), made.session
@@ -299,7 +295,7 @@ def test_a_multi_read_may_miss_only_a_write_that_its_session_has_not_seen(is_own
 
 @pytest.mark.parametrize("level", [LINEARIZABLE, SESSION])
 def test_a_linearizable_multi_read_may_not_miss_a_completed_write(level):
-    """The write is another session's, and the read's reply names its revision."""
+    """The write belongs to another session, and the read's reply has the revision of that write."""
     made = _legal()
     old = made.model.tree.read("get", "/r")[1]
     made.set("/r", b"3")
@@ -331,7 +327,7 @@ def test_a_read_must_not_see_a_later_write_of_its_session(outcome, is_native):
     assert revision_order.check(made.history) == []
 
 
-def test_a_native_write_without_a_number_is_not_taken_for_an_earlier_equal_one():
+def test_native_write_without_a_sequence_number_is_not_matched_to_an_earlier_one():
     made = Handmade()
     session = made.open_session()
     made.history.sessions[session] = SessionLife(session, 10_000, is_numbered=True)

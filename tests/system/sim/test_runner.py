@@ -53,8 +53,7 @@ def test_findings_have_stable_names() -> None:
     assert signature(problems) == "one-vote-per-term"
 
 
-def test_an_exception_is_known_by_its_location() -> None:
-    """An unexpected exception has no rule name, so its type and location identify the failure."""
+def test_unexpected_exception_is_identified_by_its_type_and_location() -> None:
     problems = ["KeyError: 17", "at node.py:12", "at driver.py:40"]
 
     assert names_in(problems) == ()
@@ -86,9 +85,7 @@ def test_shrinking_keeps_the_knob_that_matters() -> None:
     assert smallest.knobs == replace(Plan(0).knobs, max_inflight=1)
 
 
-def test_shrinking_does_not_slip_to_another_failure() -> None:
-    """Shrinking rejects a smaller plan that violates a different rule."""
-
+def test_shrinking_rejects_a_smaller_plan_that_violates_a_different_rule() -> None:
     def run(plan: Plan) -> Result:
         name = "log-matching" if len(plan.faults) > 20 else "term-monotonic"
         return Result(plan, [f"InvariantViolation: {name}: …"])
@@ -98,8 +95,7 @@ def test_shrinking_does_not_slip_to_another_failure() -> None:
     assert len(smallest.faults) == 21
 
 
-def test_what_holds_is_not_shrunk() -> None:
-    """Shrinking a plan that does not fail raises ValueError."""
+def test_shrinking_a_passing_plan_raises_value_error() -> None:
     with pytest.raises(ValueError, match="does not fail"):
         _fails_if(lambda _plan: False).shrink(Plan(1))
 
@@ -112,8 +108,9 @@ def test_shrinking_ends_with_its_budget() -> None:
     assert shrinker.runs == 5
 
 
-def test_a_kept_plan_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A failed plan is saved with its problem, in a file that loads like a regression file."""
+def test_failed_plan_is_saved_with_its_problem_and_can_be_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(keeping, "FAILED", tmp_path / "failed")
     plan = replace(draw(7), faults=KILLS)
 
@@ -123,8 +120,7 @@ def test_a_kept_plan_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert json.loads(path.read_text())["found"] == "what was found"
 
 
-def test_a_plan_alone_is_a_file_of_plans(tmp_path: Path) -> None:
-    """A file that holds a bare plan loads as a list of one plan."""
+def test_file_with_a_bare_plan_loads_as_a_list_of_one_plan(tmp_path: Path) -> None:
     path = tmp_path / "plan.json"
     path.write_text(json.dumps(to_dict(draw(3))))
 
@@ -141,19 +137,16 @@ def test_a_bad_file_is_refused(tmp_path: Path, text: str) -> None:
         keeping.load(path)
 
 
-def test_a_failure_of_a_drawn_plan_needs_its_seed_only() -> None:
-    """If a failing plan can be regenerated from its seed, the report ends with the command that
-    replays the seed."""
+def test_report_of_a_generated_plan_ends_with_the_command_to_replay_its_seed() -> None:
     report = keeping.report(Result(draw(9), ["Stuck: …"]))
 
     assert report.endswith("python -m tests.system.sim --seed 9 --trace")
 
 
-def test_a_failure_of_another_plan_names_its_file(
+def test_report_of_a_modified_plan_ends_with_the_command_to_replay_its_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A failing plan that cannot be regenerated from its seed is saved to a file, and the report
-    says how to replay that file."""
+    """The plan cannot be regenerated from its seed, so it is saved."""
     monkeypatch.setattr(keeping, "FAILED", tmp_path)
 
     report = keeping.report(Result(replace(draw(9), clients=99), ["Stuck: …"]))
@@ -162,9 +155,7 @@ def test_a_failure_of_another_plan_names_its_file(
     assert report.endswith(f"python -m tests.system.sim --plan {path} --trace")
 
 
-def test_sums() -> None:
-    """The tally sums the operations of all runs. For each fault, and each situation of interest
-    such as a repeated write, it counts the runs in which that occurred."""
+def test_tally_sums_operations_and_counts_runs_per_fault_and_situation() -> None:
     tally = Tally()
     tally.add(Result(draw(1), simulated_s=30, cpu_s=0.5, acknowledged=150, faults={"kill": 3}))
     tally.add(
@@ -179,8 +170,7 @@ def test_sums() -> None:
     assert tally.pace == 30
 
 
-def test_another_trace_is_noticed() -> None:
-    """The determinism check reports each seed whose trace hash differs or is missing."""
+def test_determinism_check_reports_seeds_with_a_different_or_missing_trace_hash() -> None:
     assert differing({1: "a", 2: "b"}, {1: "a", 2: "c", 3: "d"}) == [2, 3]
 
 
@@ -190,14 +180,13 @@ def _turn_in_circles() -> None:
 
 
 @pytest.mark.slow
-def test_a_run_without_end_is_ended() -> None:
-    """An infinite loop is interrupted with ``Endless`` when it reaches the CPU limit."""
+def test_infinite_loop_is_interrupted_at_the_cpu_limit() -> None:
     with pytest.raises(Endless), limited(1):
         _turn_in_circles()
 
 
-def test_a_run_that_gets_no_cpu_has_not_ended() -> None:
-    """The limit counts CPU time, not wall time, so a busy machine cannot fail a run."""
+def test_run_limit_counts_cpu_time_and_not_wall_time() -> None:
+    """A busy machine must not make a run fail."""
     wall = signal.getitimer(signal.ITIMER_REAL)[1], signal.getsignal(signal.SIGALRM)
     with limited(1):
         assert signal.getitimer(signal.ITIMER_PROF)[0] > 0
@@ -205,9 +194,7 @@ def test_a_run_that_gets_no_cpu_has_not_ended() -> None:
     assert signal.getitimer(signal.ITIMER_PROF)[0] == 0
 
 
-def test_a_campaign_goes_on_behind_its_ledger(tmp_path: Path) -> None:
-    """``campaign`` resumes a search after the highest seed in its ledger file, whatever the order
-    of the file's lines."""
+def test_campaign_resumes_after_the_highest_seed_in_its_ledger(tmp_path: Path) -> None:
     path = tmp_path / "ledger.jsonl"
     blocks = [
         {**Tally().as_dict(), "commit": "a" * 40, "first": at, "last": at + 9} for at in (20, 5)
@@ -219,11 +206,9 @@ def test_a_campaign_goes_on_behind_its_ledger(tmp_path: Path) -> None:
     assert campaign.next_seed(campaign.read(tmp_path / "none")) == campaign.FIRST_SEED
 
 
-def test_a_block_counts_on_its_own_commit_only(
+def test_ledger_records_seeds_only_if_the_git_commit_has_not_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The ledger records a range of seeds only if the Git commit on which their runs started is
-    still checked out."""
     path = tmp_path / "new" / "ledger.jsonl"
     monkeypatch.setattr(campaign, "commit", lambda: "a" * 40)
 
@@ -235,8 +220,7 @@ def test_a_block_counts_on_its_own_commit_only(
     assert (block["first"], block["last"]) == (7, 9)
 
 
-def test_a_ledger_adds_up_by_commit() -> None:
-    """A ledger's summary gives totals, and lists runs and failed seeds by commit."""
+def test_ledger_summary_gives_totals_and_groups_runs_and_failures_by_commit() -> None:
     tally = Tally()
     tally.add(Result(draw(1), simulated_s=3_600, acknowledged=150))
     tally.add(Result(draw(2), ["Stuck: …"], simulated_s=3_600, acknowledged=50))
@@ -249,13 +233,11 @@ def test_a_ledger_adds_up_by_commit() -> None:
     assert summed["commits"]["b" * 12]["schedules"] == 2
 
 
-def test_share_of_lines() -> None:
-    """Line coverage is computed over the lines of all files together."""
+def test_line_coverage_is_computed_over_all_files_together() -> None:
     assert share_of([Measured("a", 30, [1, 2]), Measured("b", 10, [])]) == 95
 
 
-def test_the_pace_is_reported_but_not_required() -> None:
-    """The nightly run reports its speed, but a slow machine gets the same verdict as a fast one."""
+def test_nightly_speed_is_reported_but_does_not_affect_the_verdict() -> None:
     verdicts = []
     for pace in (1, 600):
         night, tally = Night(), Tally()

@@ -58,13 +58,13 @@ def _hold(results: list[Result]) -> None:
 @pytest.mark.slow
 @pytest.mark.corpus
 @pytest.mark.parametrize("name", REGRESSIONS)
-def test_a_plan_that_once_failed_holds(name: str) -> None:
-    """The plans in each regression file still pass."""
+def test_regression_plans_pass(name: str) -> None:
     _hold([run_plan(plan) for plan in keeping.load(keeping.REGRESSIONS / f"{name}.json")])
 
 
-def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
-    """The selected regression plans run before all other tests in this directory."""
+def test_regression_plans_run_before_the_other_tests_in_this_directory(
+    request: pytest.FixtureRequest,
+) -> None:
     ours = [item for item in request.session.items if item.path.parent == request.path.parent]
 
     others = [item.get_closest_marker("corpus") is None for item in ours]
@@ -73,8 +73,7 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [_case(seed) for seed in SEEDS])
-def test_clusters_hold(seed: int) -> None:
-    """Under each seed's faults, guarantees hold, operations complete and the cluster recovers."""
+def test_cluster_keeps_its_guarantees_and_recovers_under_the_faults_of_each_seed(seed: int) -> None:
     result = _result_of(seed)
 
     _hold([result])

@@ -38,8 +38,7 @@ def _life(made: Handmade) -> SessionLife:
     return made.history.sessions[made.session]
 
 
-def test_a_life_within_the_contract_passes() -> None:
-    """A session may end once its whole timeout has passed since the last confirmed contact."""
+def test_session_that_expires_after_its_full_timeout_passes() -> None:
     made = _legal()
 
     assert sessions.check(made.history) == []
@@ -117,8 +116,9 @@ def _by_a_new_leader(made: Handmade) -> None:
         (_by_a_new_leader, "E6"),
     ],
 )
-def test_a_broken_rule_is_named(spoil: Callable[[Handmade], None], rule: str) -> None:
-    """Each session rule has a history that breaks it."""
+def test_invalid_session_history_is_reported_under_the_rule_it_breaks(
+    spoil: Callable[[Handmade], None], rule: str
+) -> None:
     made = _legal()
 
     spoil(made)

@@ -13,14 +13,13 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("scenario", slow_links.SCENARIOS, ids=lambda it: it.__name__)
-def test_a_scenario_holds(scenario):
-    """Each scenario's docstring says what it requires."""
+def test_each_slow_link_scenario_passes(scenario):
+    """The requirements are in the scenarios' docstrings, in ``slow_links.py``."""
     with site() as at:
         scenario(at)
 
 
-def test_a_follower_logs_once_that_it_has_no_room_and_once_that_it_has(caplog):
-    """It used to stay behind without a word."""
+def test_follower_logs_a_lack_of_space_for_a_snapshot_and_the_recovery_once_each(caplog):
     caplog.set_level(logging.INFO, "coord.node.core.snapshot_transfer")
     with site() as at:
         slow_links.without_room(at)

@@ -45,8 +45,8 @@ A scenario that was written for a real bug does not belong here."""
 
 
 @pytest.mark.parametrize("name", sampled(SCENARIOS, SCENARIOS.keys() - VARIANTS))
-def test_a_scenario_holds(name):
-    """The docstring of each scenario's function says what it requires."""
+def test_each_slow_server_scenario_passes(name):
+    """The requirements are in the scenarios' docstrings, in ``slow_servers.py``."""
     SCENARIOS[name](SEED)
 
 
@@ -61,5 +61,5 @@ AT_THE_LIMITS = {
 
 
 @pytest.mark.parametrize("name", AT_THE_LIMITS)
-def test_the_rules_allow_for_the_limits_of_the_guarantees(name):
+def test_slow_minority_checks_accept_runs_at_the_limits_of_the_guarantees(name):
     slow_minority(*AT_THE_LIMITS[name])

@@ -43,8 +43,7 @@ def _is_succeeded(cluster: Cluster, term: int) -> bool:
 
 
 @pytest.mark.parametrize("seed", sampled(range(6), range(2)))
-def test_a_leader_whose_disk_is_stuck_is_succeeded_within_three_seconds(seed: int) -> None:
-    """Within three seconds of the leader's disk hanging, a new leader acknowledges a write."""
+def test_new_leader_acknowledges_a_write_within_3_seconds_of_a_leader_disk_hang(seed: int) -> None:
     plan = Plan(seed, clients=3, library_every=seed % 2, programs=("register",), think_ms=50)
     cluster = Cluster(plan)
     with in_force(plan):

@@ -1,8 +1,10 @@
-"""Candidates with a takeover period, on the real client and servers, in virtual time.
+"""Election candidates with a takeover period, on the real client and servers, in virtual time.
 
-One rule is checked after every event: a running client that may still act on its holds has an open
-session. The simulated servers take every end of a stream for a close by the client, which is the
-worst that a proxy can do while it closes both sides.
+If a client closes its connection and does not reconnect within that period, its session ends early.
+
+One invariant is checked after every event: a running client that may still act on its holds has an
+open session. The simulated servers treat every closed connection as closed by the client, which is
+the worst that a proxy can do while it closes both sides.
 """
 
 from __future__ import annotations
@@ -92,7 +94,7 @@ def world():
 
 
 def test_a_crashed_leader_is_replaced_within_a_second(world):
-    """Without the period it takes the session timeout."""
+    """Without a takeover period, this would take the whole session timeout."""
     for _ in range(2):
         world.leaders()[0].vanish()
         world.run(1)
@@ -100,7 +102,7 @@ def test_a_crashed_leader_is_replaced_within_a_second(world):
 
 
 def test_a_frozen_leader_is_replaced_only_after_its_timeout(world):
-    """Its connection stays open."""
+    """Its connection stays open, so the takeover period does not start."""
     world.leaders()[0].process.pause()
     world.run(TIMEOUT_S / 2)
     assert len(world.terms) == 1
@@ -108,8 +110,7 @@ def test_a_frozen_leader_is_replaced_only_after_its_timeout(world):
     assert len(world.terms) == 2
 
 
-def test_a_takeover_survives_the_loss_of_its_command(world):
-    """The period ends while there is no quorum."""
+def test_takeover_completes_if_its_period_ends_while_there_is_no_quorum(world):
     others = [each for each in world.cluster.running() if each is not world.own_server()]
     world.leaders()[0].vanish()
     for member in others:
@@ -123,8 +124,8 @@ def test_a_takeover_survives_the_loss_of_its_command(world):
 
 
 @pytest.mark.parametrize("victim", [Candidates.own_server, Candidates.raft_leader])
-def test_the_leader_outlasts_crashes_of_servers(world, victim):
-    """It attaches to another server within the period."""
+def test_elected_client_stays_leader_through_server_crashes(world, victim):
+    """The client reconnects to another server within the takeover period."""
     for _ in range(20):
         member = victim(world)
         member.process.crash()
@@ -147,7 +148,7 @@ def _cut_off(world, app):
 
 
 def leave_silent_server(world):
-    """The client gives up on its server, and finds no other for longer than the period."""
+    """The client leaves an unresponsive server, and reaches no other for longer than the period."""
     _cut_off(world, world.leaders()[0])
     world.run(4.5)
     world.cluster.network.heal_all()
@@ -175,8 +176,7 @@ def be_sent_away(world):
 @pytest.mark.parametrize(
     "scenario", [reset_connection, leave_silent_server, lose_connection, be_sent_away]
 )
-def test_a_live_leader(world, scenario):
-    """See the scenarios."""
+def test_connection_loss_never_ends_the_session_of_a_client_that_still_leads(world, scenario):
     scenario(world)
 
 
@@ -193,16 +193,16 @@ def _ignore_generation(self, session, _generation, _takeover_ms):
         (reset_connection, (takeover.Takeovers, "_expire", _ignore_generation)),
     ],
 )
-def test_the_rule_catches_a_planted_bug(world, monkeypatch, scenario, bug):
-    """Each part of the design is needed."""
+def test_session_invariant_fails_if_any_takeover_safeguard_is_removed(
+    world, monkeypatch, scenario, bug
+):
     monkeypatch.setattr(*bug)
     with pytest.raises(AssertionError, match="its session has ended"):
         scenario(world)
 
 
 @pytest.mark.parametrize("seed", sampled(range(10), range(2)))
-def test_the_rule_holds_under_random_faults(seed):
-    """Connections also break at random. Afterwards there is a leader."""
+def test_session_invariant_holds_and_a_leader_emerges_after_random_faults(seed):
     draw = random.Random(seed)
     faults = tuple(
         Fault(1_000 * n, draw.choice(FAULTS), length_ms=draw.randrange(100, 4_000), pick=n)

@@ -60,7 +60,7 @@ def _subscribed(made: Handmade) -> Subscription:
     return told
 
 
-def test_what_a_correct_service_tells_passes() -> None:
+def test_correct_watch_events_pass() -> None:
     """The checker accepts correct events, both as wire messages and as the client library delivers
     them, and whether or not a revision is split into parts."""
     made = _log()
@@ -76,8 +76,7 @@ def test_what_a_correct_service_tells_passes() -> None:
     assert watches.check(made.history) == []
 
 
-def test_a_stream_without_values_hears_no_values() -> None:
-    """A stream that did not ask for values is reported if its events carry them."""
+def test_values_on_a_stream_that_did_not_ask_for_them_are_reported() -> None:
     made = _log()
     items = _told(made).items
     asked = items[0]
@@ -87,9 +86,7 @@ def test_a_stream_without_values_hears_no_values() -> None:
     assert any(problem.startswith("watches/changes: ") for problem in watches.check(made.history))
 
 
-def test_what_a_client_has_ended_may_still_tell() -> None:
-    """The checker accepts messages that arrive after an unwatch, and expects no further events on a
-    stream that has ended."""
+def test_events_may_follow_an_unwatch_and_are_not_expected_after_a_stream_ends() -> None:
     made = _log()
     items = _told(made).items
     items[4:5] = [Asked(STREAM, "unwatch")]
@@ -100,9 +97,7 @@ def test_what_a_client_has_ended_may_still_tell() -> None:
     assert watches.check(made.history) == []
 
 
-def test_a_persistent_stream_hears_its_list_of_children() -> None:
-    """On a persistent, non-recursive stream, the checker expects one children event for each child
-    that is created or deleted, and none when a child's value changes."""
+def test_persistent_stream_expects_one_event_per_created_or_deleted_child() -> None:
     made = _log()
     transcript = Transcript("c1")
     transcript.items += [Asked(STREAM, "watch", "/t", 1, since=2), Replied(STREAM, 0, 6)]
@@ -231,8 +226,9 @@ def _wrong_previous_stat(items: list[Any]) -> None:
         (_wrong_previous_stat, "changes"),
     ],
 )
-def test_a_false_stream_is_named(spoil: Callable[[list[Any]], None], rule: str) -> None:
-    """Each corruption of a connection's messages is reported under the rule that it breaks."""
+def test_invalid_stream_messages_are_reported_under_the_rule_they_break(
+    spoil: Callable[[list[Any]], None], rule: str
+) -> None:
     made = _log()
     items = _told(made).items
 
@@ -278,8 +274,9 @@ def _listing_of_another_time(told: Subscription) -> None:
         (_listing_of_another_time, "listing"),
     ],
 )
-def test_a_false_subscription_is_named(spoil: Callable[[Subscription], None], rule: str) -> None:
-    """Each corruption of the library's events and listings is reported under the rule it breaks."""
+def test_invalid_client_library_events_are_reported_under_the_rule_they_break(
+    spoil: Callable[[Subscription], None], rule: str
+) -> None:
     made = _log()
     told = _subscribed(made)
 
@@ -312,10 +309,10 @@ def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None
     assert any("watches/newer-state: " in problem for problem in watches.check(made.history))
 
 
-def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
-    """After a watch fails to resume because its revision was compacted, the client must get a new
-    listing next. If the missed event arrives instead, compaction does not excuse the delay, and the
-    checker reports the read that showed the change before its event."""
+def test_stream_that_fails_to_resume_as_compacted_must_deliver_a_listing_next() -> None:
+    """If the missed event arrives instead, compaction does not excuse the delay, and the checker
+    reports the read that showed the change before its event.
+    """
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -324,7 +321,7 @@ def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
     assert any("watches/newer-state: " in problem for problem in watches.check(made.history))
 
 
-def test_a_compaction_excuses_nothing_that_was_told_before_it() -> None:
+def test_compaction_does_not_excuse_an_earlier_event_that_was_late() -> None:
     """If resuming after revision 4 fails as compacted, the checker still reports a read that showed
     revision 4 before its event was delivered."""
     made = _log()
@@ -351,8 +348,7 @@ def test_nothing_is_lost_after_a_stream_is_established() -> None:
     assert any(problem.startswith("watches/reliable: ") for problem in watches.check(made.history))
 
 
-def test_a_change_twice_in_a_transaction_is_told_twice() -> None:
-    """Two sets of one znode in a transaction are expected as two changes, not merged into one."""
+def test_two_sets_of_one_znode_in_a_transaction_are_expected_as_two_changes() -> None:
     made = _log()
     made.multi((SET, "/t/a", b"1", -1), (SET, "/t/a", b"2", -1))
     last = made.model.index

@@ -25,8 +25,7 @@ NEED_CLOCKS: Final = ("sessions/E3: ", "sessions/E6: ", "fencing/alone: ")
 
 
 @pytest.mark.parametrize("seed", sampled(SEEDS, SEEDS[:2]))
-def test_what_needs_no_clock_stands(seed: int) -> None:
-    """With extreme drift, all invariants hold, as do all rules that do not depend on clocks."""
+def test_clock_independent_rules_hold_under_extreme_drift(seed: int) -> None:
     result = run_plan(draw_wild(seed))
 
     assert not result.problems, keeping.report(result)
@@ -37,9 +36,10 @@ def _claim(cluster: Cluster) -> None:
 
 
 @pytest.mark.exhaustive  # Few seeds violate a rule, so a sample could miss them all.
-def test_what_needs_clocks_does_not() -> None:
-    """The drift is large enough to violate the rules in NEED_CLOCKS if the checkers are told to
-    apply them. It violates no other rule."""
+def test_extreme_drift_violates_only_the_clock_dependent_rules() -> None:
+    """The checkers are made to apply the rules in NEED_CLOCKS, to show that the drift is large
+    enough to matter.
+    """
     results = [run_plan(draw_wild(seed), alter=_claim) for seed in SEEDS[:6]]
 
     found = [problem for result in results for problem in result.problems]

@@ -19,8 +19,7 @@ pytestmark = pytest.mark.slow
 sim = contenders.sim
 
 
-def test_barrier_lets_nobody_pass_while_set(sim):
-    """A client that waits on another client's barrier passes only after its removal has begun."""
+def test_barrier_blocks_waiters_until_its_removal_begins(sim):
     removals, passed = [], []
     closed = {}
 

@@ -15,13 +15,15 @@ def healthy(second):
     return (30 + min(second, 300) / 20 + second % 40 / 5 + peak) * judge.MIB
 
 
-def test_warm_up_and_cycles_are_not_growth():
-    """Although each is several times the allowance."""
+def test_memory_warm_up_and_cycles_are_not_reported_as_growth():
+    """Each is several times as large as the allowed growth."""
     assert judge.growth("memory", list(map(healthy, SECONDS)), judge.MEMORY).passed
 
 
 def test_planted_leaks_are_caught():
-    """64 bytes for each of 50 writes a second, or one descriptor in two minutes."""
+    """The leaks are 64 bytes per write at 50 writes a second, and one descriptor every
+    two minutes.
+    """
     memory = [healthy(second) + 64 * 50 * second for second in SECONDS]
     descriptors = [30 + second % 7 + second // 120 for second in SECONDS]
     assert not judge.growth("memory", memory, judge.MEMORY).passed
@@ -45,7 +47,7 @@ def test_a_run_without_evidence_fails():
     ],
 )
 def test_lost_writes_are_caught(found, problem):
-    """A write that is in doubt, or acknowledged after the read began, is not judged."""
+    """A write with an unknown outcome, or one acknowledged after the read began, is not checked."""
     ledger = judge.Ledger()
     ledger.created("/a", b"1")
     ledger.deleted.add("/gone")
@@ -56,8 +58,7 @@ def test_lost_writes_are_caught(found, problem):
     assert (problem or "0 lost") in ledger.check().detail
 
 
-def test_a_restore_that_differs_is_caught():
-    """Whether a znode is missing, extra or changed."""
+def test_restore_with_a_missing_extra_or_changed_znode_is_caught():
     assert judge.same("restore", {"/a": 1}, {"/a": 1}).passed
     for found in ({}, {"/a": 2}, {"/a": 1, "/b": 1}):
         assert not judge.same("restore", {"/a": 1}, found).passed

@@ -1,4 +1,4 @@
-"""``make stress`` knows all its cases."""
+"""``make stress`` runs the cases of every module."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from tests.system.stress.__main__ import CASES
 
 
 def test_every_module_of_cases_is_registered():
-    """Their imports look unused and were once removed, so the run silently left them out."""
+    """The imports of these modules look unused. If one is removed, its cases are silently
+    skipped.
+    """
     registered = {load.__module__.rpartition(".")[2] for load, _ in CASES.values()}
 
     assert registered == {path.stem for path in Path(__file__).parent.glob("*cases.py")}

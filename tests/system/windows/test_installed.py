@@ -47,7 +47,7 @@ def test_the_testing_guide_works(run, tmp_path):
 
 
 @pytest.mark.parametrize("command", ["serve", "agent", "dev"])
-def test_the_servers_refuse_to_start(run, command):
+def test_server_commands_refuse_to_start_on_windows(run, command):
     refused = run(COORD, command)
 
     assert refused.returncode != 0

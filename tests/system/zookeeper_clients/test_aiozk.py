@@ -1,5 +1,7 @@
-"""aiozk, as it is on PyPI: it asks ``srvr`` before each connection, offers a password of one byte
-for a new session, and arms its watches again under an ordinary request number.
+"""The aiozk client from PyPI.
+
+It sends ``srvr`` before each connection, sends a one-byte password for a new session, and restores
+its watches with an ordinary xid.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ async def zk(connect: Connect) -> Any:
 
 
 async def sync(client: Any) -> None:
-    """Let later reads see all that others have been told: reads are local to a server."""
+    """Make later reads see all acknowledged writes. Reads are local to a server."""
     await client.send(SyncRequest(path=client.normalize_path("/")))
 
 
@@ -58,7 +60,6 @@ async def next_state(client: Any, *states: Any) -> None:
 
 
 async def test_a_node_is_created_read_changed_listed_and_deleted(zk: Any) -> None:
-    """CRUD, and the error of each wrong step."""
     assert await zk.create("/a", b"one") == "/a"
     data, stat = await zk.get("/a")
     assert (data, stat.version, stat.data_length) == (b"one", 0, 3)
@@ -97,9 +98,9 @@ async def test_every_create_mode(zk: Any) -> None:
 async def test_watches_fire_and_survive_a_lost_connection(
     lab: Lab, zk: Any, connect: Connect
 ) -> None:
-    """A watch fires; one armed before the connection is lost fires for what changed meanwhile."""
+    """After the reconnect, the watch reports the change made while the client was disconnected."""
     watcher = await connect(lab.relayed)
-    await watcher.create("/w", b"")  # Its own write: its reads may lag behind another's.
+    await watcher.create("/w", b"")  # The watcher could miss a create by another client.
     seen: asyncio.Queue[Any] = asyncio.Queue()
     watch = watcher.recipes.DataWatcher()
     watch.set_client(watcher)
@@ -117,7 +118,6 @@ async def test_watches_fire_and_survive_a_lost_connection(
 
 
 async def test_a_transaction_is_all_or_nothing(zk: Any) -> None:
-    """One that commits and one that does not."""
     transaction = zk.begin_transaction()
     transaction.create("/t", data=b"1")
     transaction.set_data("/t", b"2", version=0)
@@ -132,8 +132,7 @@ async def test_a_transaction_is_all_or_nothing(zk: Any) -> None:
     assert await zk.exists("/t")
 
 
-async def test_acls_are_kept(zk: Any) -> None:
-    """An ACL that lets everybody read and nobody write."""
+async def test_read_only_acl_is_stored_and_rejects_writes(zk: Any) -> None:
     read_only = ACL.make("world", "anyone", read=True, admin=True)
     await zk.create("/r", b"x", acl=[read_only])
     assert await zk.get_data("/r") == b"x"
@@ -143,8 +142,7 @@ async def test_acls_are_kept(zk: Any) -> None:
     assert [(entry.id.scheme, entry.id.id) for entry in acl] == [("world", "anyone")]
 
 
-async def test_ephemerals_go_with_the_client(zk: Any, connect: Connect) -> None:
-    """Closing a client deletes its ephemerals."""
+async def test_closing_a_client_deletes_its_ephemerals(zk: Any, connect: Connect) -> None:
     owner = await connect()
     await owner.create("/e", ephemeral=True)
     await sync(zk)
@@ -154,8 +152,7 @@ async def test_ephemerals_go_with_the_client(zk: Any, connect: Connect) -> None:
     assert not await zk.exists("/e")
 
 
-async def test_a_session_outlives_the_node_it_was_on(lab: Lab, zk: Any) -> None:
-    """After ``kill -9`` of that node the same session goes on elsewhere."""
+async def test_session_moves_to_another_server_when_its_server_is_killed(lab: Lab, zk: Any) -> None:
     await zk.create("/e", ephemeral=True)
     before = zk.session.session_id
     lab.kill_node_of(os.getpid())
@@ -166,8 +163,9 @@ async def test_a_session_outlives_the_node_it_was_on(lab: Lab, zk: Any) -> None:
     await zk.create("/after")
 
 
-async def test_an_expired_session_is_replaced(lab: Lab, connect: Connect) -> None:
-    """Kept away for longer than its timeout, the client starts a new session."""
+async def test_client_opens_a_new_session_after_its_session_expires(
+    lab: Lab, connect: Connect
+) -> None:
     client = await connect(lab.relayed, SHORT_SESSION_MS)
     await client.create("/e", ephemeral=True)
     before = client.session.session_id
@@ -179,7 +177,6 @@ async def test_an_expired_session_is_replaced(lab: Lab, connect: Connect) -> Non
 
 
 async def test_a_lock_has_one_holder(zk: Any, connect: Connect) -> None:
-    """The second client gets the lock when the first lets go."""
     other = await connect()
     order: list[str] = []
 

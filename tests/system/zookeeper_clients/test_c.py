@@ -50,6 +50,6 @@ def worker(security: Security, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_c(worker: Worker, lab: Lab, scenario: str) -> None:
-    """A scenario of ``worker.c``."""
+def test_c_client_passes_each_scenario(worker: Worker, lab: Lab, scenario: str) -> None:
+    """The scenarios are in ``worker.c``."""
     worker.run(scenario, lab)

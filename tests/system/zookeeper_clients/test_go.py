@@ -1,5 +1,5 @@
-"""Debian's Go client: its handshake has no read-only flag, and it arms its watches again under an
-ordinary request number.
+"""Debian's Go client. Its handshake has no read-only flag, and it restores its watches with an
+ordinary xid.
 """
 
 from __future__ import annotations
@@ -54,12 +54,12 @@ def worker(security: Security, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_go(worker: Worker, lab: Lab, scenario: str) -> None:
-    """A scenario of ``worker.go``."""
+def test_go_client_passes_each_scenario(worker: Worker, lab: Lab, scenario: str) -> None:
+    """The scenarios are in ``worker.go``."""
     worker.run(scenario, lab)
 
 
 @pytest.mark.parametrize("mode", [OPEN], indirect=True)
-def test_words(worker: Worker, lab: Lab) -> None:
+def test_go_client_passes_the_four_letter_word_scenario(worker: Worker, lab: Lab) -> None:
     """The client sends four-letter words without its dialer, and so without TLS."""
     worker.run("words", lab)

@@ -90,18 +90,19 @@ def worker(classes: Path, security: Security) -> Iterator[Worker]:
 
 
 @pytest.mark.parametrize("scenario", PLAIN)
-def test_plain_client(worker: Worker, lab: Lab, scenario: str) -> None:
-    """A scenario of ``Plain.java``."""
+def test_plain_java_client_passes_each_scenario(worker: Worker, lab: Lab, scenario: str) -> None:
+    """The scenarios are in ``Plain.java``."""
     worker.run(f"Plain.{scenario}", lab)
 
 
 @pytest.mark.usefixtures("read_only_mode")
-def test_plain_client_without_a_quorum(worker: Worker, lab: Lab) -> None:
-    """The scenario ``readOnly`` of ``Plain.java``."""
+def test_plain_java_client_passes_the_read_only_scenario_without_a_quorum(
+    worker: Worker, lab: Lab
+) -> None:
     worker.run("Plain.readOnly", lab)
 
 
 @pytest.mark.parametrize("scenario", RECIPES)
-def test_curator(worker: Worker, lab: Lab, scenario: str) -> None:
-    """A scenario of ``Recipes.java``."""
+def test_curator_passes_each_recipe_scenario(worker: Worker, lab: Lab, scenario: str) -> None:
+    """The scenarios are in ``Recipes.java``."""
     worker.run(f"Recipes.{scenario}", lab)

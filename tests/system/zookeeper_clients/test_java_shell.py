@@ -34,8 +34,7 @@ def fields(answer: str) -> dict[str, str]:
     return dict(re.findall(r"^(\w+) = (.*)$", answer, re.MULTILINE))
 
 
-def test_commands(shell: Shell) -> None:
-    """Every command about nodes: create in each mode, get, set, ls, stat, count, delete, ACLs."""
+def test_create_get_set_ls_stat_and_delete_commands_work(shell: Shell) -> None:
     assert "Created /a" in shell.ask("create /a one")
     assert "already exists" in shell.ask("create /a one")
     assert "one" in shell.ask("get /a")
@@ -59,8 +58,7 @@ def test_commands(shell: Shell) -> None:
     assert "/a" not in shell.ask("ls /").partition("[")[2].partition("]")[0]
 
 
-def test_identities_and_acls(shell: Shell) -> None:
-    """Giving a digest identity, an ACL that names it, and what others then may."""
+def test_addauth_identity_appears_in_whoami_and_in_an_auth_acl(shell: Shell) -> None:
     assert "ip" in shell.ask("whoami")
     shell.ask("create /a x")
     assert "'world,'anyone\n: cdrwa" in shell.ask("getAcl /a")
@@ -71,8 +69,7 @@ def test_identities_and_acls(shell: Shell) -> None:
     assert "x" in shell.ask("get /a")
 
 
-def test_watches(shell: Shell, lab: Lab) -> None:
-    """One-shot and persistent watches print their events; removed ones no more."""
+def test_watches_print_events_until_they_are_removed(shell: Shell, lab: Lab) -> None:
     with lab.control() as other:
         shell.ask("create /w x")
         shell.ask("create /p x")
@@ -88,9 +85,8 @@ def test_watches(shell: Shell, lab: Lab) -> None:
         assert "type:NodeDataChanged path:/p/c" not in shell.output
 
 
-def test_quotas(lab: Lab) -> None:
-    """A soft quota on the number of nodes is set, listed with what is used of it, and deleted."""
-    # Without a chroot: this command does not know of it.
+def test_count_quota_is_set_listed_with_its_usage_and_deleted(lab: Lab) -> None:
+    # The quota commands ignore a chroot, so this shell has none.
     shell = Shell(lab.hosts, *lab.security.java_flags)
     with contextlib.closing(shell):
         shell.ask(f"create {lab.root}/child xyz")
@@ -102,8 +98,7 @@ def test_quotas(lab: Lab) -> None:
         assert "count=-1" in shell.ask(f"listquota {lab.root}")
 
 
-def test_a_session_outlives_the_node_it_was_on(shell: Shell, lab: Lab) -> None:
-    """After ``kill -9`` of that node the shell finds another one, and its ephemeral is there."""
+def test_session_moves_to_another_server_when_its_server_is_killed(shell: Shell, lab: Lab) -> None:
     shell.ask("create -e /e x")
     owner = fields(shell.ask("stat /e"))["ephemeralOwner"]
     lab.kill_node_of(shell.pid)
@@ -112,8 +107,7 @@ def test_a_session_outlives_the_node_it_was_on(shell: Shell, lab: Lab) -> None:
     assert fields(shell.ask("stat /e"))["ephemeralOwner"] == owner
 
 
-def test_leaving_deletes_ephemerals(shell: Shell, lab: Lab) -> None:
-    """``quit`` closes the session."""
+def test_quit_closes_the_session_and_deletes_its_ephemerals(shell: Shell, lab: Lab) -> None:
     shell.ask("create -e /e x")
     shell.close()
     with lab.control() as other:

@@ -63,7 +63,7 @@ def connect(lab: Lab) -> Iterator[Connect]:
         client = KazooClient(hosts + lab.root, timeout=ms / 1_000, **options)
         opened.append(client)
         client.start(timeout=PATIENCE_S)
-        client.sync("/")  # Reads are local: this one has seen all that others have been told.
+        client.sync("/")  # Reads are local, so catch up with all acknowledged writes.
         return client
 
     yield open_client
@@ -79,20 +79,20 @@ def zk(connect: Connect) -> Any:
 
 
 class States:
-    """The states that a client tells its listeners, in order."""
+    """Records a client's state changes in order."""
 
     def __init__(self, client: Any) -> None:
         self._seen: queue.Queue[str] = queue.Queue()
         client.add_listener(self._seen.put)
 
     def wait_for(self, state: str) -> None:
-        """Wait until the client has said it since the last call."""
+        """Wait for the next change to this state."""
         while self._seen.get(timeout=PATIENCE_S) != state:
             pass
 
 
 class Events:
-    """A watch function that keeps what it is told."""
+    """A watch callback that queues its events."""
 
     def __init__(self) -> None:
         self._told: queue.Queue[Any] = queue.Queue()
@@ -107,13 +107,12 @@ class Events:
 
     @property
     def is_empty(self) -> bool:
-        """Whether everything that came was taken."""
+        """Whether no event is queued."""
         return self._told.empty()
 
 
 @pytest.mark.smoke
 def test_a_node_is_created_read_changed_listed_and_deleted(zk: Any) -> None:
-    """CRUD, with the versions of each step and the errors of each wrong step."""
     assert zk.create("/a", b"one") == "/a"
     data, stat = zk.get("/a")
     assert (data, stat.version, stat.dataLength, stat.numChildren) == (b"one", 0, 3, 0)
@@ -144,8 +143,7 @@ def test_a_node_is_created_read_changed_listed_and_deleted(zk: Any) -> None:
         zk.get("/a")
 
 
-def test_data_is_bytes_of_any_kind_and_of_nearly_a_megabyte(zk: Any) -> None:
-    """Empty data, every byte value, large data, and a path outside ASCII come back as they were."""
+def test_empty_binary_and_large_values_are_read_back_unchanged(zk: Any) -> None:
     large = os.urandom(1_000_000)
     for path, data in (("/empty", b""), ("/bytes", bytes(range(256))), ("/grüße-π", large)):
         zk.create(path, data)
@@ -155,8 +153,9 @@ def test_data_is_bytes_of_any_kind_and_of_nearly_a_megabyte(zk: Any) -> None:
 @pytest.mark.parametrize("ephemeral", [False, True])
 @pytest.mark.parametrize("sequence", [False, True])
 @pytest.mark.parametrize("include_data", [False, True], ids=["create", "create2"])
-def test_every_create_mode(zk: Any, ephemeral: bool, sequence: bool, include_data: bool) -> None:
-    """All combinations that kazoo knows: names, owners, and what may have children."""
+def test_each_create_mode_gives_the_right_name_owner_and_child_rules(
+    zk: Any, ephemeral: bool, sequence: bool, include_data: bool
+) -> None:
     made = zk.create("/n", b"", None, ephemeral, sequence, include_data=include_data)
     path, stat = made if include_data else (made, zk.exists(made))
     assert path == ("/n0000000000" if sequence else "/n")
@@ -170,8 +169,7 @@ def test_every_create_mode(zk: Any, ephemeral: bool, sequence: bool, include_dat
         assert zk.create("/n", b"", None, ephemeral, sequence) == "/n0000000001"
 
 
-def test_watches_fire_once(zk: Any, connect: Connect) -> None:
-    """A data, an exists and a child watch are each told of one change, then never again."""
+def test_data_exists_and_child_watches_fire_once(zk: Any, connect: Connect) -> None:
     other = connect()
     data, exists, children = Events(), Events(), Events()
     zk.create("/w", b"")
@@ -194,8 +192,7 @@ def test_watches_fire_once(zk: Any, connect: Connect) -> None:
     assert children.is_empty
 
 
-def test_a_deletion_is_told_to_every_kind_of_watch(zk: Any) -> None:
-    """Data, exists and child watches end with one DELETED each."""
+def test_delete_fires_data_exists_and_child_watches(zk: Any) -> None:
     watches = [Events(), Events(), Events()]
     zk.create("/w", b"")
     zk.get("/w", watch=watches[0])
@@ -208,7 +205,6 @@ def test_a_deletion_is_told_to_every_kind_of_watch(zk: Any) -> None:
 def test_watching_recipes_see_changes_made_while_disconnected(
     lab: Lab, zk: Any, connect: Connect
 ) -> None:
-    """DataWatch and ChildrenWatch on a connection that is dropped: nothing is missed for good."""
     zk.create("/d", b"before")
     watcher = connect(lab.relayed)
     states = States(watcher)
@@ -228,8 +224,7 @@ def test_watching_recipes_see_changes_made_while_disconnected(
     wait_until(lambda: data[-1] == b"after", "a change after that")
 
 
-def test_a_transaction_takes_effect_as_a_whole(zk: Any) -> None:
-    """Creates, set, check and delete in one, each result in its position."""
+def test_transaction_applies_all_operations_and_returns_results_in_order(zk: Any) -> None:
     zk.create("/t", b"")
     transaction = zk.transaction()
     transaction.create("/t/a", b"1")
@@ -244,8 +239,7 @@ def test_a_transaction_takes_effect_as_a_whole(zk: Any) -> None:
     assert sorted(zk.get_children("/t")) == ["e", "s-0000000001"]
 
 
-def test_a_transaction_fails_as_a_whole(zk: Any) -> None:
-    """One wrong operation: nothing happens, and each operation says what it was."""
+def test_failed_transaction_changes_nothing_and_returns_an_error_per_operation(zk: Any) -> None:
     transaction = zk.transaction()
     transaction.create("/a")
     transaction.check("/a", version=9)
@@ -259,8 +253,9 @@ def test_a_transaction_fails_as_a_whole(zk: Any) -> None:
     assert zk.exists("/a") is None
 
 
-def test_acls_let_in_who_is_named(lab: Lab, zk: Any, connect: Connect) -> None:
-    """Digest identities, before and after they are given; reading and changing an ACL; super."""
+def test_acl_admits_only_the_listed_identities_and_the_superuser(
+    lab: Lab, zk: Any, connect: Connect
+) -> None:
     zk.create("/secret", b"x", acl=[make_digest_acl("eve", "pass", all=True)])
     with pytest.raises(errors.NoAuthError):
         zk.get("/secret")
@@ -286,8 +281,7 @@ def test_acls_let_in_who_is_named(lab: Lab, zk: Any, connect: Connect) -> None:
 
 
 @pytest.mark.parametrize("mode", [OPEN], indirect=True)  # It needs an anonymous client.
-def test_an_acl_can_name_whoever_creates(connect: Connect) -> None:
-    """The scheme ``auth`` stands for the creator's own identities."""
+def test_auth_scheme_in_an_acl_expands_to_the_identity_of_the_creator(connect: Connect) -> None:
     eve = connect(auth_data=[("digest", "eve:pass")])
     eve.create("/mine", b"", acl=[make_acl("auth", "", all=True)])
     acls, _ = eve.get_acls("/mine")
@@ -299,8 +293,9 @@ def test_an_acl_can_name_whoever_creates(connect: Connect) -> None:
         nobody.create("/theirs", b"", acl=[make_acl("nonsense", "x", all=True)])
 
 
-def test_ephemerals_go_with_the_client(zk: Any, connect: Connect) -> None:
-    """Closing a client deletes its ephemerals, and whoever watches them is told."""
+def test_closing_a_client_deletes_its_ephemerals_and_fires_watches(
+    zk: Any, connect: Connect
+) -> None:
     gone = Events()
     owner = connect()
     owner.create("/e", b"", ephemeral=True)
@@ -311,8 +306,9 @@ def test_ephemerals_go_with_the_client(zk: Any, connect: Connect) -> None:
     assert zk.exists("/e") is None
 
 
-def test_a_session_outlives_the_node_it_was_on(lab: Lab, connect: Connect) -> None:
-    """After ``kill -9`` of that node the session, its ephemerals and writes go on elsewhere."""
+def test_session_moves_to_another_server_when_its_server_is_killed(
+    lab: Lab, connect: Connect
+) -> None:
     client = connect()
     states = States(client)
     client.create("/e", b"", ephemeral=True)
@@ -325,8 +321,7 @@ def test_a_session_outlives_the_node_it_was_on(lab: Lab, connect: Connect) -> No
     assert client.retry(client.create, "/after", b"") == "/after"
 
 
-def test_a_session_outlives_the_silence_of_its_node(lab: Lab, connect: Connect) -> None:
-    """That node hangs: the client notices, and takes its session elsewhere before it expires."""
+def test_session_moves_to_another_server_when_its_server_hangs(lab: Lab, connect: Connect) -> None:
     client = connect(ms=2 * SHORT_SESSION_MS)
     states = States(client)
     client.create("/e", b"", ephemeral=True)
@@ -338,8 +333,7 @@ def test_a_session_outlives_the_silence_of_its_node(lab: Lab, connect: Connect) 
     assert client.exists("/e").ephemeralOwner == before[0]
 
 
-def test_an_expired_session_is_reported_as_lost(lab: Lab, connect: Connect) -> None:
-    """Kept away for longer than its timeout, the client is told, and starts a new session."""
+def test_expired_session_is_reported_as_lost_and_replaced(lab: Lab, connect: Connect) -> None:
     client = connect(lab.relayed, SHORT_SESSION_MS)
     states = States(client)
     client.create("/e", b"", ephemeral=True)
@@ -353,8 +347,9 @@ def test_an_expired_session_is_reported_as_lost(lab: Lab, connect: Connect) -> N
 
 
 @pytest.mark.usefixtures("read_only_mode")
-def test_without_a_quorum_a_client_may_read(lab: Lab, connect: Connect) -> None:
-    """One that is content with it keeps its session, and writes again when there is a quorum."""
+def test_read_only_client_reads_and_keeps_its_session_through_quorum_loss(
+    lab: Lab, connect: Connect
+) -> None:
     client = connect(read_only=True)
     wait_until(lambda: client.client_state == KeeperState.CONNECTED)
     client.create("/e", b"x", ephemeral=True)
@@ -382,8 +377,10 @@ def close_session(address: str, session: int, password: bytes) -> None:
 
 
 @pytest.mark.parametrize("mode", [OPEN], indirect=True)  # close_session cannot log in.
-def test_a_session_closed_from_elsewhere_is_lost(lab: Lab, connect: Connect) -> None:
-    """Whoever knows id and password may end a session: its client learns that it has expired."""
+def test_session_closed_from_another_connection_is_reported_as_lost(
+    lab: Lab, connect: Connect
+) -> None:
+    """Any client that has the session's id and password may close it."""
     client = connect(lab.relayed)
     client.create("/e", b"", ephemeral=True)
     states = States(client)
@@ -397,8 +394,7 @@ def test_a_session_closed_from_elsewhere_is_lost(lab: Lab, connect: Connect) -> 
     assert client.exists("/e") is None
 
 
-def test_a_wrong_password_does_not_open_a_session(lab: Lab, zk: Any) -> None:
-    """A client that offers another's id without its password gets a new session."""
+def test_client_with_a_wrong_session_password_gets_a_new_session(lab: Lab, zk: Any) -> None:
     thief = KazooClient(
         lab.hosts,
         timeout=SESSION_MS / 1_000,
@@ -417,7 +413,6 @@ RECIPE_THREADS: Final = 4
 
 @pytest.mark.smoke
 def test_a_lock_has_one_holder(connect: Connect) -> None:
-    """Several clients, one lock: never two inside."""
     inside = 0
     most = 0
     turns: list[int] = []
@@ -441,8 +436,7 @@ def test_a_lock_has_one_holder(connect: Connect) -> None:
     assert len(turns) == 3 * RECIPE_THREADS
 
 
-def test_recipes_that_stand_on_sequence_and_versions(zk: Any, connect: Connect) -> None:
-    """Election, counter, queue and party of kazoo."""
+def test_election_counter_queue_and_party_recipes_work(zk: Any, connect: Connect) -> None:
     elected = threading.Event()
     election = zk.Election("/election", "first")
     runner = threading.Thread(target=election.run, args=(elected.set,))

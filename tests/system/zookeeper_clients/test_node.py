@@ -48,6 +48,6 @@ def worker(security: Security, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_node(worker: Worker, lab: Lab, scenario: str) -> None:
-    """A scenario of ``worker.js``."""
+def test_node_js_client_passes_each_scenario(worker: Worker, lab: Lab, scenario: str) -> None:
+    """The scenarios are in ``worker.js``."""
     worker.run(scenario, lab)

@@ -89,8 +89,10 @@ def test_kazoo_logs_in_again_after_a_reconnect(server):
 @pytest.mark.parametrize(
     ("user", "password"), [("ann", "x"), ("dan", PASSWORD), ("carl", PASSWORD)]
 )
-def test_kazoo_is_refused_once(server, caplog, user, password):
-    """A wrong password, an unknown user and a user without SASL each end in AUTH_FAILED."""
+def test_kazoo_with_bad_credentials_gets_auth_failed_and_does_not_retry(
+    server, caplog, user, password
+):
+    """The cases are a wrong password, an unknown user and a user without SASL."""
     caplog.set_level("INFO", logger="kazoo.client")  # Importing jepsen-lite silences it.
     since = len(server.log())
     with _kazoo(server.client, user, password) as client:
@@ -115,8 +117,8 @@ def test_kerberos_is_refused_without_a_keytab(server):
 @pytest.mark.needs("java")
 @pytest.mark.needs("zookeeper.jar")
 @pytest.mark.parametrize(("user", "password"), [("bob", PASSWORD), ("bob", "x"), ("eve", PASSWORD)])
-def test_java_with_a_jaas_file(server, tmp_path, user, password):
-    """The client is authenticated, or gets AuthFailed. It used to loop on ConnectionLoss."""
+def test_java_client_with_a_jaas_file_logs_in_or_gets_auth_failed(server, tmp_path, user, password):
+    """With bad credentials, the client must not loop on ConnectionLoss."""
     since, jaas = len(server.log()), tmp_path / "jaas.conf"
     jaas.write_text(
         "Client { org.apache.zookeeper.server.auth.DigestLoginModule required"

@@ -1,4 +1,4 @@
-"""Four-letter words in ZooKeeper's format: one grammar, which ZooKeeper's answers meet as well."""
+"""Four-letter words have ZooKeeper's output format. ZooKeeper's replies match the same patterns."""
 
 from __future__ import annotations
 
@@ -100,17 +100,18 @@ def ask(ensemble: Ensemble, node: int, word: str) -> str:
 
 
 @pytest.mark.parametrize("word", GRAMMAR)
-def test_every_answer_has_the_form_that_programs_know(
+def test_reply_to_each_word_matches_the_zookeeper_format_on_every_server(
     ensemble: Ensemble, zk: Any, word: str
 ) -> None:
-    """From the leader and from followers, with a client connected to one of them."""
     for node in NODES:
         answer = ask(ensemble, node, word)
         assert re.fullmatch(GRAMMAR[word], answer), answer
 
 
-def test_one_leads_and_the_rows_of_mntr_say_what_that_means(ensemble: Ensemble, zk: Any) -> None:
-    """Every row that a dashboard may rely on is there, with a number where one belongs."""
+def test_mntr_has_the_standard_rows_and_the_leader_rows_only_on_the_leader(
+    ensemble: Ensemble, zk: Any
+) -> None:
+    """Dashboards rely on these rows and on their numeric values."""
     states = []
     for node in NODES:
         rows = dict(line.split("\t") for line in ask(ensemble, node, "mntr").splitlines())
@@ -123,8 +124,10 @@ def test_one_leads_and_the_rows_of_mntr_say_what_that_means(ensemble: Ensemble, 
     assert sorted(states) == ["follower", "follower", "leader"]
 
 
-def test_what_a_client_owns_and_watches_is_listed(ensemble: Ensemble, lab: Lab, zk: Any) -> None:
-    """On the node it is connected to; ephemeral nodes on every node."""
+def test_words_list_the_session_watches_and_ephemerals_of_a_client(
+    ensemble: Ensemble, lab: Lab, zk: Any
+) -> None:
+    """The watches are listed by the client's server, and the ephemerals by every server."""
     session = f"{zk.client_id[0]:#x}"
     (here,) = (node for node in NODES if f",sid={session}," in ask(ensemble, node, "cons"))
 
@@ -136,5 +139,5 @@ def test_what_a_client_owns_and_watches_is_listed(ensemble: Ensemble, lab: Lab, 
 
 
 def test_an_unknown_word_gets_no_answer(ensemble: Ensemble) -> None:
-    """It may be half of anything."""
+    """The four bytes could be the start of any other message."""
     assert ask(ensemble, 1, "boom") == ""
