@@ -22,7 +22,7 @@ SKIPPED = {
         "cli/common/test_rotation.py::test_a_session_survives_token_rotations_in_a_mounted_secret",
     ),
     "the test makes a FIFO, or opens a file in /dev": (
-        "cli/test_mistakes.py::test_create_without_a_value_warns_of_pending_stdin_without_reading_it",
+        "cli/test_mistakes.py::test_create_without_a_value_warns_of_pending_stdin",
         "cli/data/test_acl.py::test_an_empty_auth_file_is_accepted_with_a_warning",
         "cli/common/test_rotation.py::*[[]a pipe]",
         "cli/common/test_rotation.py::test_a_pipe_is_read_once",
@@ -34,7 +34,7 @@ SKIPPED = {
         "cli/test_user_text.py::test_notes_errors_and_changes_are_escaped",
     ),
     "the test gives a server's settings POSIX paths": (
-        "cli/monitor/test_settings.py::test_secrets_and_paths_are_not_sent_even_if_declared_must_be_equal",
+        "cli/monitor/test_settings.py::test_secrets_and_paths_are_not_sent",
     ),
     "the test checks permission bits, which Windows lacks": (
         "cli/security/test_certs.py::test_init_makes_all_that_servers_and_clients_need",
@@ -55,7 +55,7 @@ SKIPPED = {
         "cli/data/test_load.py::test_the_pipeline_in_the_export_guide_never_prints_the_secret",
         "client/test_caches.py::test_cache_reverts_writes_that_are_missing_from_a_restored_backup",
         "client/test_services.py",
-        "docs/test_guides.py::test_each_step_of_a_walkthrough_has_the_shown_result[[]frameworks.md]",
+        "docs/test_guides.py::test_each_step_of_a_walkthrough_*[[]frameworks.md]",
     ),
 }
 """The patterns of the tests to skip, below ``tests/``, by reason."""
