@@ -473,7 +473,8 @@ class SyncGroup:
         """Return a live view of the members, to be used in a ``with`` block.
 
         With ``background``, entering does not wait: the view is empty and stale until it loads.
-        Otherwise it waits for the cluster for up to ``timeout_s`` (None: no limit).
+        Otherwise entering waits up to ``timeout_s``. If that is None, it waits for the cluster
+        without limit, but the request that lists the members has the client's default timeout.
         """
         return SyncGroupView(
             self._background, self._inner.view(background=background, timeout_s=timeout_s)

@@ -65,7 +65,8 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
 
     --readable keeps values, ACLs and types. The other destinations keep values, ACLs,
     versions, sequence counters and quotas, but make container and TTL znodes persistent; binary
-    files also keep times and zxids. A ZooKeeper that holds data at PATH is refused.
+    files also keep times and zxids. --zookeeper does not keep a version above --max-version, or one
+    that the ACL forbids it to raise. A ZooKeeper that holds data at PATH is refused.
 
     \b
     Examples:
