@@ -3,7 +3,8 @@
 When a user logs in, the connection gains two *proven* identities: ("sasl", user name) and a PROOF
 identity that names the credential. The connection's writes carry both identities. ``Accounts.who``
 adds the user's current grants as a SCOPE or SUPER identity. A revocation therefore takes
-effect at the next call of ``who``.
+effect at the next call of ``who``. Only ``is_current`` notices that a token has expired or that a
+user's Kerberos login has been turned off.
 
 A Kerberos principal that is not a user has no PROOF identity. Roles do not restrict its access.
 """

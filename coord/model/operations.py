@@ -51,7 +51,8 @@ class Needs(Enum):
     check the caller's roles for anything that it reveals or changes."""
     READ = "read"
     """A user's roles must grant this permission on the request's ``path``. The same holds
-    for the next four values."""
+    for the next four values. As an exception, ``confined_reads`` lets a user browse the ancestors
+    of a granted path."""
     WRITE = "write"
     CREATE = "create"
     DELETE = "delete"

@@ -17,8 +17,9 @@ class RaftConfig:
 
     election_ticks_min: int = 20
     """The shortest election timeout. A follower that has heard from its leader within this time
-    grants no votes, except in a leadership transfer (dissertation §4.2.3). With ``check_quorum``, a
-    leader checks at this interval that it has heard from a majority, and otherwise steps down."""
+    grants no votes (dissertation §4.2.3), except in a leadership transfer or after its link to the
+    leader has closed. A leader checks at this interval that it has heard from a majority, and
+    otherwise steps down. Both rules need ``check_quorum``."""
     election_ticks_max: int = 40
     """The longest election timeout that is drawn at random. Failed elections or a resignation can
     extend the drawn timeout."""
