@@ -88,7 +88,7 @@ def of_writing_acls(
     ``open_now`` maps each znode whose ACL stays too open to its excess permissions."""
     found = {kind: Exposure(kind) for kind in KINDS}
     # Maps each "opened" or "below_protected" znode to the stricter ACL that it exceeds. New
-    # children are compared with that ACL, so that they are reported too.
+    # children are compared with that ACL first, so that they are reported too.
     standard: dict[str, tuple[Acl, ...]] = {}
     refilled = set()
     for path, (then, now, *_) in written.items():
@@ -100,7 +100,8 @@ def of_writing_acls(
             parent = parent_of(path)
             refilled.add(parent)
             acl, original = _acls_of(parent, past, root, written)
-            acl = standard.get(parent, acl)
+            if parent in standard and gained(then.acl, standard[parent]):
+                acl = standard[parent]
             if acl is None or not (granted := gained(then.acl, acl)):
                 continue
             if not acl:  # The parent's ACL is unreadable.

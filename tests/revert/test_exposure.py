@@ -98,6 +98,17 @@ def test_a_plan_restores_the_saved_tree_and_reports_every_acl_that_becomes_more_
     assert bool(counts) == bool(opened or below)
 
 
+def test_a_new_child_is_reported_if_it_admits_a_user_that_its_parent_drops():
+    """The child is no more open than its parent's current ACL, but exceeds the restored one."""
+    parent = EMPTY._replace(acl=(ANN, EVE), stat=EMPTY.stat._replace(num_children=1))
+    shared = EMPTY._replace(acl=(ANN, BOB))
+
+    plan = planned({"/app": parent, "/app/b": shared}, {"/app": shared})
+
+    found = [(it.kind, it.paths, it.granted) for it in plan.exposures]
+    assert found == [("opened", ["/app"], [EVE]), ("as_before", ["/app/b"], [BOB])]
+
+
 @given(trees(b"new"), trees(b"old"))
 def test_keeping_acls_copies_only_the_values(saved, now):
     *_, last = states(now, planned(saved, now, keep_acls=True))
