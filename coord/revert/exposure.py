@@ -100,7 +100,7 @@ def of_writing_acls(
             parent = parent_of(path)
             refilled.add(parent)
             acl, original = _acls_of(parent, past, root, written)
-            if parent in standard and gained(then.acl, standard[parent]):
+            if parent in standard and (original is None or gained(then.acl, standard[parent])):
                 acl = standard[parent]
             if acl is None or not (granted := gained(then.acl, acl)):
                 continue

@@ -109,6 +109,18 @@ def test_a_new_child_is_reported_if_it_admits_a_user_that_its_parent_drops():
     assert found == [("opened", ["/app"], [EVE]), ("as_before", ["/app/b"], [BOB])]
 
 
+def test_a_restored_ancestor_is_reported_without_its_child_that_exposes_nothing():
+    """The child exceeds the ancestor's ACL, but not that of the protected znode above both."""
+    ancestor = EMPTY._replace(acl=(BOB, ANN._replace(perms=CREATE)))
+    saved = Saved("/a/b/app", {"/a/b": ancestor, "/a/b/app": EMPTY._replace(acl=(ANN,))})
+    past = to_end(compare(saved, "/a/b/app", {"/": EMPTY, "/a": EMPTY._replace(acl=(ANN,))}))
+    past.caller = (ANN,)
+
+    plan = to_end(plan_revert(past, "/a/b/app", recursive=True, counters=False))
+
+    assert [(it.kind, it.paths) for it in plan.exposures] == [("below_protected", ["/a/b"])]
+
+
 @given(trees(b"new"), trees(b"old"))
 def test_keeping_acls_copies_only_the_values(saved, now):
     *_, last = states(now, planned(saved, now, keep_acls=True))
