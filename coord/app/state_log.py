@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.health.lag import entries_text
 from coord.health.server_network import shared_addresses
-from coord.health.status_views import LinkFault
+from coord.health.status_views import NEEDED, LinkFault
 from coord.model.commands import EXPIRE_SESSION
 from coord.model.limits import TICK_MS
 from coord.node.admin.status import write_refusal
@@ -311,7 +311,7 @@ class _ClusterLog:
 
 def _is_full(node: Node) -> bool:
     """Whether the tree cannot be written because the disk is full, and not because it hangs."""
-    return node.is_stuck and node.store.space.disk_is_short and not node.raft.disk_is_stuck
+    return node.is_stuck and node.store.space.disk_is_short and not node.disk_guard.log_is_stuck
 
 
 def _describe(membership: Membership) -> str:
@@ -329,6 +329,7 @@ class _StorageLog:
         self._refusal = _Problem("writes refused", "writes resumed", logging.ERROR)
         self._short = _Problem("disk is nearly full", "disk has space again", logging.ERROR)
         self._stuck = _Problem("disk is stuck", "disk works again", logging.ERROR)
+        self._waits = _Problem("writes wait for the disk", "writes no longer wait for the disk")
         self._full = _Problem("disk is full", "disk is no longer full", logging.ERROR)
         self._slow = _Problem("disk is slow", "disk is no longer slow")
         self._lack = _Problem("no usable snapshot", "a usable snapshot exists again", logging.ERROR)
@@ -349,12 +350,13 @@ class _StorageLog:
             stuck = ""
         else:
             self._full.update(now_ms, "")
-        if node.raft.disk_is_stuck:
+        if node.disk_guard.log_is_stuck:
             stuck_ms = node.settings.raft.stuck_commit_ticks * TICK_MS
             stuck = f"a log write has not finished after {stuck_ms} ms"
             if self._stuck.since_ms is None:
                 self._stuck.since_ms = now_ms - stuck_ms
         self._stuck.update(now_ms, stuck)
+        self._waits.update(now_ms, NEEDED if stuck and node.disk_guard.is_needed else "")
         self._check_speed(now_ms)
         self._check_snapshots(now_ms)
 

@@ -436,11 +436,13 @@ _ALL: Final = (
         "raft.stuck_commit_ms",
         _duration(500, 60_000),
         2_000,
-        "The leader steps down if a write to its log takes longer than this.",
+        "A server whose log has finished no write for this long steps down and disconnects its"
+        " clients, provided that the other voters can commit without it.",
         _show_ms,
         must_be_equal=True,
-        advice="So does a leader that commits nothing for this long, if another voter would do"
-        " much better. Raise it when the disks of all servers pause at times.",
+        advice="A leader also steps down if it commits nothing for this long and another voter"
+        " would do much better. A pause of all disks needs no higher value. Raising it makes writes"
+        " wait longer when the leader's disk fails.",
     ),
     Option(
         "raft.auto_transfer",

@@ -14,7 +14,7 @@ from coord.health.caught_up import holding_up_writes
 from coord.health.findings import Diagnosis, Waiting, alarms_of, certificate_remedies, is_or_are
 from coord.health.foreign import distinct
 from coord.health.links import hidden_members, link_remedies
-from coord.health.not_serving import leaderless, unformed, unreachable
+from coord.health.not_serving import leaderless, unformed, unreachable, waiting_for_disks
 from coord.health.server_network import shared_addresses
 from coord.health.serving import led
 from coord.health.status_views import (
@@ -377,8 +377,11 @@ def _one_cluster(
     majority = len(voters) // 2 + 1
     lacking = {} if present - {view.id for view in voting} else holding_up_writes(voting, majority)
     has_majority = len(voting) >= majority or (len(present) >= majority and leader in present)
-    if leader and has_majority and not lacking:
-        return led(views, leader, hidden)
+    if leader and has_majority:
+        if stopped := waiting_for_disks(voting, len(voters) - majority):
+            return stopped
+        if not lacking:
+            return led(views, leader, hidden)
     waiting = [view for view in up if view.waiting]
     if waiting and not voters:
         return unformed(up, waiting)

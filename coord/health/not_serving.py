@@ -145,6 +145,26 @@ def _initial_differences(waiting: Sequence[NodeView]) -> list[str]:
     return found
 
 
+def waiting_for_disks(voting: Sequence[NodeView], spare: int) -> Diagnosis | None:
+    """Diagnose a cluster that has a leader, if more than ``spare`` voters cannot write to disk."""
+    stuck = [view for view in voting if view.is_stuck]
+    if len(stuck) <= spare:
+        return None
+    facts, advice = alarms_of(stuck)
+    if len(stuck) > 1:
+        advice.append("if these servers share their storage, check that first")
+    ids = sorted(view.id for view in stuck)
+    return Diagnosis(
+        serving=False,
+        healthy=False,
+        leader=0,
+        headline=f"writes are stopped: {servers_listed(ids)} cannot write to disk",
+        facts=tuple(facts),
+        advice=(*advice, "do not restart a server: writes resume when the disks work again"),
+        unfit=frozenset(ids),
+    )
+
+
 _MEANWHILE: Final = "meanwhile, reachable servers that have data still serve stale reads"
 
 

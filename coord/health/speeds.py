@@ -148,6 +148,24 @@ class Survey:
         times = {it: self._rival_ms(it, URGENT_BYTES, left) for it in left if it in self.speeds}
         return voter in times and times[voter] > limit_ms(min(times.values()))
 
+    def commits_without_leader(self, stalled_ms: int, linked: Container[int]) -> bool:
+        """Whether a majority of the voters can commit without ``leader``, whose disk has stalled
+        for ``stalled_ms``. That server may have any role, and is connected to those in ``linked``.
+
+        A voter can commit if its log syncs much faster than that, and if it is not down. One that
+        has not reported counts as working, because it may be beyond a partition or run an older
+        release. It counts as down only if the voters that do report cannot reach it either.
+        """
+        others = self._followers()
+        witnesses = [self.speeds[it] for it in others if it in self.speeds and it in linked]
+        working = [
+            it
+            for it in others
+            if it in linked or not witnesses or any(it in told.links for told in witnesses)
+            if stalled_ms > limit_ms(self._sync_ms(it))
+        ]
+        return len(working) > len(self.voters) // 2
+
     def slow_successors(self, rival: Rival | None) -> frozenset[int]:
         """The voters that should not succeed a leader that is slower than ``rival``. The rival is
         not among them even if another voter is faster, because that voter is unfit to lead."""

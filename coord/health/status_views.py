@@ -15,6 +15,7 @@ from coord.model.safe_advice import FREE_SPACE, WaitCause
 
 NO_CONNECTION_ARRIVES: Final = "no connection arrives, although the other direction works"
 TROUBLESHOOTING: Final = "docs/operations/troubleshooting.md"
+NEEDED: Final = "the other voters cannot commit without this server, so it keeps its clients"
 
 
 class Answer(Protocol):

@@ -56,6 +56,11 @@ class Condition(NamedTuple):
     has_joined: bool
     digest_alarm: bool
     is_stuck: bool
+    """Whether writes to the log hang, or writes to the tree fail."""
+    is_needed: bool
+    """Whether a stuck or slow log is no reason to avoid this server (``coord.node.disk_guard``)."""
+    excuses_lag: bool
+    """Whether the server lags only because of a stall during which it is needed."""
 
 
 class Measurements(NamedTuple):
@@ -200,6 +205,8 @@ class NodeAccess:
             has_joined=node.has_joined,
             digest_alarm=node.digest_alarm,
             is_stuck=node.is_stuck,
+            is_needed=node.disk_guard.is_needed,
+            excuses_lag=node.disk_guard.excuses_lag,
         )
 
     def shortage(self) -> Fault:

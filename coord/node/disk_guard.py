@@ -1,21 +1,82 @@
-"""Moves leadership or clients away from a server whose disk is full, stuck or failing."""
+"""Moves leadership or clients away from a server whose disk is full, stuck or failing.
+
+A server whose log writes hang gives way only if the other voters can commit without it. Otherwise
+it is *needed*, as when shared storage pauses for all servers. No other server could then serve its
+clients better, and no election could finish, because a vote must reach the disk. A needed server
+therefore keeps its leadership, its connections and its readiness, and lets writes wait.
+
+The other voters' disks are judged by the test writes that they report in their pings. The commit
+index is no evidence: under load, a shared pause can leave one server an entry behind the others.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+from coord.health.lag import SLACK_MS
+from coord.model.limits import TICK_MS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.health.lag import Lag
     from coord.node.core.driver import Driver
     from coord.node.core.space_tracker import SpaceTracker
+    from coord.node.core.speed_monitor import SpeedMonitor
+    from coord.node.core.watched_log import WatchedLog
     from coord.node.gateway.gateway import Gateway
+    from coord.node.ports import Clock
+    from coord.node.settings import NodeSettings
+
+INQUIRY_SHARE: Final = 4
+"""A server asks the voters to test their disks once its own has stalled for
+``raft.stuck_commit_ms`` divided by this number. That leaves their tests time to show a pause."""
 
 
 class DiskGuard:
-    def __init__(self, driver: Driver, spaces: SpaceTracker, gateway: Gateway) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        driver: Driver,
+        log: WatchedLog,
+        spaces: SpaceTracker,
+        speeds: SpeedMonitor,
+        gateway: Gateway,
+        clock: Clock,
+        lag: Callable[[], Lag],
+    ) -> None:
+        self._stuck_ms = settings.raft.stuck_commit_ticks * TICK_MS
         self._driver = driver
+        self._log = log
         self._spaces = spaces
+        self._speeds = speeds
         self._gateway = gateway
+        self._clock = clock
+        self._lag = lag
+        self._is_needed = False
+        """The verdict on the latest stall. It outlasts that stall, as do the results of the test
+        writes, which would otherwise make this server unready just after a shared pause."""
+        self._needed_until_ms = 0
+        """A shared pause does not end on all disks at once. The last server to recover has the same
+        time as one whose disk hangs alone, counted from when the others could commit again."""
+        self._excused_until_ms = 0
         self.apply_stalls = 0
+
+    @property
+    def log_is_stuck(self) -> bool:
+        """Whether a log write of any kind has hung for ``raft.stuck_commit_ms``."""
+        return self._log.stalled_ms >= self._stuck_ms
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether this server carries on despite a stuck or slow log. A server that cannot write
+        its tree never does, because it could not serve even if the others committed."""
+        return self._is_needed and not self._driver.applier.is_stuck
+
+    @property
+    def excuses_lag(self) -> bool:
+        """Whether this server is needed, and had caught up until its disk stalled."""
+        return self.is_needed and self._clock.monotonic_ms() < self._excused_until_ms
 
     def check_space(self) -> None:
         """Transfer leadership if this disk is full, because a failed log write would stop the
@@ -29,12 +90,30 @@ class DiskGuard:
             self._driver.hand_over(self._spaces.unfit())
 
     def check_log(self) -> None:
-        """Disconnect clients while log writes hang, so that they move to another server. This is
-        called repeatedly, because some clients reconnect to this one."""
-        if self._driver.raft.disk_is_stuck:
-            self._gateway.end_all(
-                "draining", "this server's disk is not responding; reconnect to another"
-            )
+        """Disconnect clients while log writes hang, unless this server is needed, so that they move
+        to another server. This is called repeatedly, because some clients reconnect to this one."""
+        stalled_ms = self._log.stalled_ms
+        if stalled_ms < self._stuck_ms // INQUIRY_SHARE:
+            return
+        now_ms = self._clock.monotonic_ms()
+        # Judge as of the time limit, so that Raft has the verdict when that limit is reached.
+        is_needed = not self._speeds.others_can_commit(max(stalled_ms, self._stuck_ms))
+        if is_needed and self.log_is_stuck:
+            self._needed_until_ms = now_ms + self._stuck_ms
+        self._is_needed = is_needed or now_ms < self._needed_until_ms
+        self._driver.raft.set_disk_needed(is_needed=self._is_needed)
+        # Ask for new tests only to confirm that this server should give way, or to notice that the
+        # others have recovered. On equally slow disks, constant tests would delay real writes.
+        if self._is_needed == self.log_is_stuck:
+            self._speeds.inquire()
+        if not self._is_needed:
+            self._excused_until_ms = 0
+            if self._driver.raft.disk_is_stuck:
+                self._gateway.end_all(
+                    "draining", "this server's disk is not responding; reconnect to another"
+                )
+        elif stalled_ms >= SLACK_MS and ((lag := self._lag()).is_caught_up or self.excuses_lag):
+            self._excused_until_ms = now_ms + lag.limit_ms
 
     def on_apply_stalled(self) -> None:
         """Transfer leadership and disconnect clients, because this server cannot apply the log."""

@@ -32,6 +32,7 @@ from coord.node.core.silent_sessions import SilentSessions
 from coord.node.core.space_tracker import SpaceTracker
 from coord.node.core.speed_guard import SpeedGuard
 from coord.node.core.speed_monitor import SpeedMonitor
+from coord.node.core.watched_log import WatchedLog
 from coord.node.disk_guard import DiskGuard
 from coord.node.gateway.auth.hashing import HashQueue
 from coord.node.gateway.base.sampler import ADJUST_MS
@@ -114,18 +115,14 @@ class Node:
         self.raft = raft
         self.log_writer = log_writer
         self.scheduler = scheduler = Scheduler(loop, stopwatch or clock.monotonic_ms)
-        self.driver = driver = Driver(
-            raft, store, log_writer, transport, loop, scheduler, clock, self
-        )
+        self.log = log = WatchedLog(log_writer, raft.disk_moved)
+        self.driver = driver = Driver(raft, store, log, transport, loop, scheduler, clock, self)
         self.leaders = LeaderHistory(self.id, clock, self.is_linked, host.on_new_leader)
         self.forwarder = Forwarder(driver, loop, self._unapplied, lambda: self.liveness.last_batch)
         self.spaces = SpaceTracker(self.id, raft, store, self.is_linked)
         self.membership_manager = MembershipManager(driver, self.id)
-        level, on_level = settings.feature_level, transport.set_feature_level
-        self.features = FeatureLevels(
-            driver, store, self.id, level, self.is_linked, on_level, holds=settings.hold
-        )
-        self.housekeeping = Housekeeping(driver, store, log_writer)
+        self.features: FeatureLevels = self._feature_levels()
+        self.housekeeping = Housekeeping(driver, store, log)
         speeds, guard = self._speed_parts(loop)
         self.speeds: SpeedMonitor = speeds
         self.speed_guard: SpeedGuard = guard
@@ -153,9 +150,18 @@ class Node:
         self.refusals = Refusals(settings.grace_ms)
         self.quota_warnings = QuotaWarnings(clock, lambda: self.driver.is_leader)
         self.digests = DigestExchange(self.id, driver, store, on_fatal)
-        self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
+        self.disk_guard = DiskGuard(
+            settings, driver, log, self.spaces, speeds, self.gateway, clock, self.lag
+        )
         self.peers = self._router()
         self._periodic = PeriodicTasks(self._upkeep_table())
+
+    def _feature_levels(self) -> FeatureLevels:
+        level, holds = self.settings.feature_level, self.settings.hold
+        on_level = self._transport.set_feature_level
+        return FeatureLevels(
+            self.driver, self.store, self.id, level, self.is_linked, on_level, holds=holds
+        )
 
     def _speed_parts(self, loop: Loop) -> tuple[SpeedMonitor, SpeedGuard]:
         settings, driver, spaces, clock = self.settings, self.driver, self.spaces, self.clock
@@ -273,6 +279,7 @@ class Node:
         # the measurement.
         for _ in range(count):
             self.gateway.window.check_space()
+        self.log.tick(count)
         self.driver.tick(count)
         if self.rounds.is_wanted and self.raft.leader != NO_NODE:
             # Retry a ReadIndex request that Raft dropped. The retry waits for a tick, because an
@@ -300,7 +307,7 @@ class Node:
 
     @property
     def is_stuck(self) -> bool:
-        return self.raft.disk_is_stuck or self.driver.applier.is_stuck
+        return self.disk_guard.log_is_stuck or self.driver.applier.is_stuck
 
     def _probe_lag(self) -> None:
         """Ask the leader for its commit index, to measure this server's lag. The periodic call runs

@@ -166,8 +166,12 @@ class RaftNode:
 
     def set_indispensable(self, *, is_indispensable: bool) -> None:
         """Set whether this leader is exempt from stepping down when its commits are stuck. The
-        exemption does not apply if the leader's own disk is stuck."""
+        exemption does not apply if the leader's own disk is stuck and not needed."""
         self._raft.is_indispensable = is_indispensable
+
+    def set_disk_needed(self, *, is_needed: bool) -> None:
+        """Set whether the other voters are unable to commit without this server's disk."""
+        self._raft.disk_is_needed = is_needed
 
     def set_slow_voters(self, voters: frozenset[int]) -> None:
         """Set the voters that this leader must not ask to campaign when it steps down."""
@@ -283,6 +287,11 @@ class RaftNode:
                 replication.on_own_disk(raft)
             elif raft.leader_match > raft.log.commit:
                 follower.count_with_leader(raft)
+
+    def disk_moved(self) -> None:
+        """Report that a write has finished, whether or not it was a Ready's. The disk is then slow
+        at worst, however long the waiting Readys have been queued."""
+        self._raft.disk_moved = self._raft.now
 
     def mark_active(self, peer: NodeId, incarnation: Incarnation) -> None:
         """Report that a non-Raft message arrived from a member, so the member counts as alive.

@@ -130,7 +130,7 @@ class Raft:
         """The newest term on disk. ``send`` holds back the messages of later terms."""
         self.handed_state = hard_state
         """The hard state that the driver was last told to write."""
-        self.outstanding: deque[Outstanding] = deque()
+        self._init_disk_state()
 
         self.configurations: list[Electorate] = recover(self.log, storage)
         """The last configuration known to be committed, if any, followed by the later ones in log
@@ -186,6 +186,14 @@ class Raft:
         """A snapshot that a follower could not use, to be reported in the next Ready."""
         self.reset_timer()
 
+    def _init_disk_state(self) -> None:
+        self.outstanding: deque[Outstanding] = deque()
+        self.disk_moved = 0
+        """The tick at which the driver last reported that a write of any kind had finished."""
+        self.disk_is_needed = False
+        """Whether the driver has found that the other voters cannot commit without this server.
+        A stuck disk is then no reason to step down, because no successor could do better."""
+
     def _init_leader_state(self) -> None:
         self.progress: dict[NodeId, Progress] = {}
         """Leader only: the replication state of every other member."""
@@ -206,7 +214,7 @@ class Raft:
         self.is_indispensable = False
         """Leader only: whether the driver wants this server to keep leading while commits are
         stuck. The commits may be waiting for data on a slow link, and an election would only
-        interrupt that data. A leader whose own disk is stuck steps down regardless."""
+        interrupt that data. See ``disk_is_needed`` for a leader whose own disk is stuck."""
         self.uncommitted: deque[tuple[Index, int]] = deque()
         """Leader only: (last index, bytes) of each uncommitted batch that it appended."""
         self.uncommitted_bytes = 0
@@ -271,8 +279,11 @@ class Raft:
 
     @property
     def disk_is_stuck(self) -> bool:
-        waiting = self.outstanding
-        return bool(waiting) and self.now - waiting[0].since >= self.config.stuck_commit_ticks
+        """Whether a Ready has waited for ``stuck_commit_ticks`` while no write has finished."""
+        if not self.outstanding:
+            return False
+        since = max(self.outstanding[0].since, self.disk_moved)
+        return self.now - since >= self.config.stuck_commit_ticks
 
     def is_active(self, node: NodeId) -> bool:
         """Leader only: whether the member was heard from within the shortest election timeout.

@@ -70,6 +70,15 @@ groups:
           summary: "the cluster has no leader and cannot accept writes"
           description: "Run `coord status` to see which servers are unreachable."
 
+      # A server stays ready despite a stuck disk only if the others cannot commit without it.
+      - alert: CoordDiskStuck
+        expr: coord_disk_stuck{job="coord"} == 1 and ignoring (check) coord_ready{job="coord", check="disk"} == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "all writes wait for the disk of {{ $labels.instance }}"
+          description: "Check the storage, and do not restart the servers: they keep their sessions and locks. `coord status` lists the stuck disks."
+
       - alert: CoordNotReady
         expr: coord_ready{job="coord"} == 0
         for: 2m
@@ -190,7 +199,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a log write on {{ $labels.instance }} takes {{ $value | humanizeDuration }} on average"
-          description: "Slower writes cause elections and timeouts. Put the data directory on a local SSD that no other busy process uses."
+          description: "Every client's write waits at least as long. Put the data directory on a local SSD that no other busy process uses."
 
       # The servers are compared with each other, so Prometheus's own clock does not matter.
       - alert: CoordClocksDiffer

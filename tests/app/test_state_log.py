@@ -43,15 +43,6 @@ def events(records):
     return [it.getMessage() for it in records]
 
 
-def kill(trio, server):
-    """Stop a server and close its links."""
-    server.node.ticker.stop()
-    server.drops = (object,)
-    for other in trio.servers:
-        if other is not server:
-            other.handler.on_link_lost(server.id)
-
-
 @pytest.fixture
 def single():
     """A cluster of one."""
@@ -79,13 +70,13 @@ def test_loss_of_the_leader_and_then_of_the_quorum_are_each_logged_once(caplog):
     (third,) = (it for it in trio.servers if it not in (leader, survivor))
     observed = Observed(trio, survivor.node, caplog)
 
-    kill(trio, leader)
+    trio.kill(leader)
     lost, elected = observed.after(3_000)
     assert (lost.msg, lost.peer) == ("peer lost", leader.id)
     assert (elected.msg, elected.previous) == ("leader elected", leader.id)
     assert elected.cause == "the connection to the previous leader closed"
 
-    kill(trio, third)
+    trio.kill(third)
     records = observed.after(10_000)
     assert events(records) == ["peer lost", "quorum lost"]
     assert records[1].cause.endswith(", ".join(map(str, sorted([leader.id, third.id]))))
@@ -97,7 +88,7 @@ def test_a_peer_that_has_just_started_gets_time_to_answer(caplog):
     """
     trio = Trio()
     leader, late = trio.leader, trio.follower
-    kill(trio, late)
+    trio.kill(late)
     observed = Observed(trio, leader.node, caplog)
     assert observed.after(3_000) == []
     leader.handler.on_link_up(late.id, late.hello())
@@ -109,7 +100,7 @@ def test_a_planned_stop_of_a_peer_is_logged_at_info_level(caplog):
     trio, stopped = Trio(), set()
     observed, follower = Observed(trio, trio.leader.node, caplog, stopped), trio.follower
     stopped.add(follower.id)
-    kill(trio, follower)
+    trio.kill(follower)
     (line,) = observed.after(10_000)
     assert (line.msg, line.peer, line.levelno) == ("peer stopped", follower.id, logging.INFO)
 
@@ -233,7 +224,7 @@ def test_a_new_servers_snapshot_transfer_causes_a_warning_only_if_it_stalls(capl
         return True
 
     leader.send = slowly
-    kill(trio, old)
+    trio.kill(old)
     new = trio.servers[old.id - 1] = Server(trio, old.id, seed=9)
     new.boot(None, {})
     for other in trio.servers:
@@ -269,7 +260,7 @@ def test_a_stuck_disk_and_its_recovery_are_each_logged_once(single, observed):
     client = single.client()
     single.hands.disk_works = False
     client.send(put("/a", b"1"))
-    assert events(observed.after(6_000)).count("disk is stuck") == 1
+    assert events(observed.after(6_000)) == ["disk is stuck", "writes wait for the disk"]
     single.hands.disk_works = True
     (end,) = (it for it in observed.after(1_000) if it.msg == "disk works again")
     assert 5_800 <= end.duration_ms <= 6_300

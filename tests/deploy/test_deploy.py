@@ -35,6 +35,7 @@ BAD = {
     "CoordClustersMixed": 'coord_info{job="coord", cluster="other"} 1+0',
     "CoordSecondCluster": 'coord_foreign_peers{job="coord"} 2+0',
     "CoordNoLeader": 'coord_has_leader{job="coord"} 0+0',
+    "CoordDiskStuck": None,
     "CoordNotReady": 'coord_ready{job="coord", check="disk"} 0+0',
     "CoordReplicasDiffer": 'coord_digest_alarm{job="coord"} 1+0',
     "CoordWritesRefused": 'coord_writes_allowed{job="coord"} 0+0',
@@ -174,7 +175,14 @@ def test_a_resource_raises_an_alert_before_it_runs_out_and_not_while_it_is_ample
         name = 'coord_log_write_seconds_{}{{job="coord"}} 0+{}'
         return [name.format("count", count), name.format("sum", seconds)]
 
+    def stuck(is_stuck, is_ready):
+        ready = f'coord_ready{{job="coord", check="disk"}} {is_ready}+0'
+        return [f'coord_disk_stuck{{job="coord"}} {is_stuck}+0', ready]
+
     cases = [
+        (stuck(0, 1), None),
+        (stuck(1, 0), "CoordNotReady"),
+        (stuck(1, 1), "CoordDiskStuck"),
         (limit("quota", 79) + limit("sessions", 79), None),
         (limit("quota", 80) + limit("sessions", 1), "CoordQuotaFilling"),
         (limit("quota", 1) + limit("sessions", 80), "CoordLimitNear"),

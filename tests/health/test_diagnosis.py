@@ -283,6 +283,17 @@ def test_a_server_that_cannot_write_is_reported_without_the_advice_to_wait():
     assert "wait" not in _text(found)
 
 
+@pytest.mark.parametrize("stuck", [(1, 2, 3), (2, 3)])
+def test_stuck_disks_on_a_majority_are_reported_as_stopped_writes_despite_a_leader(stuck):
+    found = diagnose([_up(k, leader=1, is_stuck=k in stuck, directory="/data") for k in (1, 2, 3)])
+
+    assert not found.serving
+    assert found.headline.startswith("writes are stopped: servers ")
+    assert found.headline.endswith("2 and 3 cannot write to disk")
+    assert found.unfit == set(stuck)
+    assert "do not restart" in _text(found)
+
+
 def test_with_a_minority_up_the_diagnosis_names_the_servers_to_start() -> None:
     found = diagnose([_up(1, leader=0), _down(2), _down(3)])
 

@@ -59,6 +59,26 @@ def test_a_fit_follower_is_chosen_to_replace_a_slow_leader(slow):
     assert rival(slow, unfit={2}) == 3
 
 
+@pytest.mark.parametrize(
+    ("voters", "syncs", "unheard", "linked", "can_commit"),
+    [
+        (3, {}, (), (2, 3), True),
+        (3, {2: 1_500}, (), (2, 3), False),
+        (5, {2: 1_500}, (), (2, 3, 4, 5), True),
+        (5, {2: 1_500, 3: 1_500}, (), (2, 3, 4, 5), False),
+        (2, {}, (), (2,), False),
+        pytest.param(3, {}, (2, 3), (2, 3), True, id="old releases"),
+        pytest.param(3, {}, (2, 3), (), True, id="isolated"),
+        pytest.param(3, {}, (3,), (2,), True, id="only the other voter reaches it"),
+    ],
+)
+def test_the_other_voters_can_commit_if_a_majority_is_not_known_to_stall(
+    voters, syncs, unheard, linked, can_commit
+):
+    found = survey(voters, syncs=syncs, unheard=unheard)
+    assert found.commits_without_leader(2_000, linked) == can_commit
+
+
 def test_the_evidence_against_a_slow_leader_contains_the_measurements():
     found = survey(links=of(1, clogged(TWO_MBIT)), syncs={1: 7}).rival(1_500, 0, ())
 

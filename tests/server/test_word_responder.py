@@ -69,16 +69,6 @@ def test_a_node_that_is_cut_off_is_not_serving(office: Office) -> None:
     assert "not currently serving" in office.ask("srvr")
 
 
-@pytest.mark.uncompiled
-def test_a_node_whose_disk_is_stuck_is_not_serving(
-    office: Office, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Such a server disconnects its clients, even if it is in contact with a leader."""
-    monkeypatch.setattr(type(office.single.node.raft), "disk_is_stuck", True)
-
-    assert "not currently serving" in office.ask("srvr")
-
-
 def test_isro_srvr_stat_and_mntr_report_read_only_mode(tmp_path: Path) -> None:
     """Clients such as kazoo use ``isro`` to check whether a server is read-only."""
     office = Office(tmp_path, read_only=True)

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.core.driver import Driver
+    from coord.node.core.watched_log import WatchedLog
     from coord.raft.types import Index, SnapshotMeta
-    from coord.store.log.log_writer import LogWriter
     from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
@@ -25,10 +25,13 @@ containers."""
 UNFLUSHED_CHECKS_MAX: Final = 60
 """The tree is flushed once changes have stayed unflushed for this many calls of ``check``, which
 runs once a second."""
+STALLED_MS: Final = 250
+"""``check`` starts no flush or snapshot while a log write has hung for this long. The tree is on
+the same device, so writing it could block the event loop until the disk recovers."""
 
 
 class Housekeeping:
-    def __init__(self, driver: Driver, store: MemberStore, log_writer: LogWriter) -> None:
+    def __init__(self, driver: Driver, store: MemberStore, log_writer: WatchedLog) -> None:
         self._driver = driver
         self._store = store
         self._log_writer = log_writer
@@ -51,11 +54,14 @@ class Housekeeping:
     def check(self) -> None:
         """Flush the tree if writes have stopped or changes have long been unflushed. Take a
         snapshot if one is due, usually because the log has grown."""
+        if self._log_writer.stalled_ms >= STALLED_MS:
+            return
         machine = self._store.machine
         self._store.size_write_buffer()
         is_waiting = self._store.tree.has_pending and machine.flushes == self._flushes
         self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
-        is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
+        has_work = self._driver.applier.has_work() or self._log_writer.is_busy
+        is_idle = machine.applied_index == self._applied and not has_work
         is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
         # Flush at once if the disk is nearly full, because deletes and dropped history free their
         # pages only when they are flushed.

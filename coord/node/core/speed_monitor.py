@@ -47,6 +47,9 @@ USUAL_WEIGHT: Final = 32
 """The usual delay to the leader is a moving average over about this many calls of
 ``note_delay``."""
 
+UNTIMED: Final = 0
+"""The number of a ping that only asks for a report or carries one. ``LinkMeter`` counts from 1."""
+
 _PADDING: Final = shake_128().digest(BURST_BYTES)
 """The content of large pings, which a tunnel cannot compress."""
 
@@ -185,6 +188,18 @@ class SpeedMonitor:
         self._asks_until_ms = self._clock.monotonic_ms() + URGENT_FOR_MS
         self._become_urgent()
 
+    def inquire(self) -> None:
+        """Ask the voters to test their disks and to report the results.
+
+        They send their pings only to each other, so a server that does not measure, such as an
+        observer, asks each of them for a report. Voters up to release 0.10.0 give none.
+        """
+        if self._is_measuring:
+            self.hurry()
+            return
+        for node in self._linked():
+            self._driver.post(node, Ping(UNTIMED, 0, [], True, b""))
+
     def _become_urgent(self) -> None:
         now_ms = self._clock.monotonic_ms()
         if now_ms >= self._urgent_until_ms:
@@ -226,7 +241,7 @@ class SpeedMonitor:
 
     def _ping(self, now_ms: int, *, is_urgent: bool) -> None:
         own, leader = self._own_speeds(now_ms), self._raft.leader
-        links = [[peer, *speed] for peer, speed in own.links.items()]
+        links = _listed(own)
         is_blocked = leader in own.links and own.links[leader].round_trip_ms > OVERDUE_MS
         for node, peer in self._linked().items():
             if now_ms < self._announce_until_ms:
@@ -257,6 +272,9 @@ class SpeedMonitor:
             peer.report, peer.reported_ms = ping, self._clock.monotonic_ms()
         if ping.is_urgent:
             self._become_urgent()
+            if ping.number == UNTIMED:
+                own = self._own_speeds(self._clock.monotonic_ms())
+                self._driver.post(node, Ping(UNTIMED, own.sync_ms, _listed(own), False, b""))
 
     def on_pong(self, node: NodeId, pong: Pong) -> None:
         if peer := self._peers.get(node):
@@ -321,6 +339,11 @@ class SpeedMonitor:
     def is_outclassed(self, leader: NodeId) -> bool:
         return self.survey().is_outclassed(self._id, leader)
 
+    def others_can_commit(self, stalled_ms: int) -> bool:
+        """Whether the other voters can commit while this disk has stalled for ``stalled_ms``."""
+        linked = [it for it in self._voters() if self._is_linked(it)]
+        return self.survey().commits_without_leader(stalled_ms, linked)
+
     def reset_blocked_links(self) -> None:
         """Close the links whose recent pings were overdue, and discard their queued data."""
         for node, peer in self._linked().items():
@@ -342,3 +365,8 @@ class SpeedMonitor:
             tested_ago_ms = ago_ms(meter.tested_ms)
             links.append(LinkStatus(node, round_trip_ms, rate * 1_000, tested_ago_ms, meter.losses))
         return SpeedStatus(self._disk.sync_ms(now_ms), ago_ms(self._disk.tested_ms), links)
+
+
+def _listed(speeds: Speeds) -> list[list[int]]:
+    """A server's links, in the form of ``Ping.links``."""
+    return [[peer, *speed] for peer, speed in speeds.links.items()]

@@ -78,16 +78,17 @@ class Collector:
     def is_serving(self) -> bool:
         """Whether the server is serving in ZooKeeper's sense, which most words require.
 
-        It must be caught up with a quorum or be in read-only mode, and its disk must not be stuck.
+        It must be caught up with a quorum or be in read-only mode. Its disk must not be stuck,
+        unless the other voters cannot commit without it.
         """
+        state = self._node.condition()
         is_of_use = self._has_quorum() or self._node.gateway.is_read_only
-        return is_of_use and not self._node.condition().is_stuck
+        return is_of_use and (not state.is_stuck or state.is_needed)
 
     def _has_quorum(self) -> bool:
         state = self._node.condition()
-        return (
-            state.leader != NO_NODE and state.lag.is_caught_up and not self._node.gateway.is_cut_off
-        )
+        is_current = state.lag.is_caught_up or state.excuses_lag
+        return state.leader != NO_NODE and is_current and not self._node.gateway.is_cut_off
 
     def mode(self) -> str:
         """The server's role, under ZooKeeper's name for it."""

@@ -1,5 +1,6 @@
-"""A server whose log or tree cannot be written disconnects its clients, and stops if it cannot
-recover.
+"""A server whose tree cannot be written disconnects its clients, and stops if it cannot recover.
+
+``test_paused_disks.py`` covers a log whose writes hang.
 """
 
 from __future__ import annotations
@@ -35,20 +36,6 @@ def single() -> Single:
     made = Single()
     made.client().call(create("/a"))
     return made
-
-
-def test_old_and_new_clients_are_disconnected_while_log_writes_hang(single: Single) -> None:
-    client = single.client()
-    single.hands.disk_works = False
-    client.send(put("/a", b"1"))
-    assert not closed_after(single, client, 1_900)
-    assert closed_after(single, client, 400)
-    assert closed_after(single, Peer(single), 300)
-
-    single.hands.disk_works = True
-    single.pass_ms(2_000)
-    assert single.client().call(put("/a", b"2")).code == 0
-    assert single.fatal is None
 
 
 @pytest.mark.uncompiled

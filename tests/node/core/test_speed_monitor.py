@@ -73,7 +73,7 @@ def test_a_leader_steps_down_if_only_pings_are_delivered():
     assert not leader.node.raft.is_leader
 
 
-def test_hanging_disks_in_an_idle_cluster_do_not_mark_servers_as_stuck():
+def test_hanging_disks_in_an_idle_cluster_are_measured_and_make_no_server_give_way():
     """All disks may share one storage system. Clients that do not write should stay connected
     during its outage.
     """
@@ -88,4 +88,4 @@ def test_hanging_disks_in_an_idle_cluster_do_not_mark_servers_as_stuck():
     for server in trio.servers:
         status = server.node.statistics()
         assert status.speeds.sync_ms > 2 * TEST_INTERVAL_MS
-        assert not status.is_stuck
+        assert server.node.disk_guard.is_needed

@@ -10,7 +10,7 @@ from coord.node.no_host import NoHost
 from coord.node.node import Node
 from coord.node.peers.hello import PROCESS_BYTES, Hello
 from coord.node.settings import NodeSettings
-from coord.raft import Member, Membership, NodeId, RaftConfig
+from coord.raft import Member, MemberRole, Membership, NodeId, RaftConfig
 from coord.store.memory_store import SimDisk, open_memory_store
 from coord.store.store import StoreOptions
 from tests.support.node.single import Hands, Peer
@@ -30,6 +30,10 @@ class Server(NoHost):
         self.drops = ()
         """The types of messages that it fails to send."""
         self._trio = trio
+        self.sync_ms = 0
+        """How long a log write takes. Writes that arrive meanwhile share the next sync."""
+        self._disk_works = True
+        self._queued, self._syncing, self._is_synced = [], [], False
 
     def boot(self, membership, settings):
         """Build and start the node. Without a membership, it joins with no data."""
@@ -101,11 +105,33 @@ class Server(NoHost):
         return True
 
     def submit(self, write, on_done):
-        def commit():
-            self.store.log.write([write])
-            on_done(None)
+        self._queued.append((write, on_done))
+        self._begin_sync()
 
-        self._trio.hands.call_soon(commit)
+    def pause_disk(self):
+        self._disk_works = False
+
+    def resume_disk(self):
+        self._disk_works = True
+        if self._is_synced:
+            self._end_sync()
+
+    def _begin_sync(self):
+        if self._queued and not self._syncing:
+            self._syncing, self._queued = self._queued, []
+            if self.sync_ms:
+                self._trio.hands.call_later(self.sync_ms, self._end_sync)
+            else:
+                self._trio.hands.call_soon(self._end_sync)
+
+    def _end_sync(self):
+        self._is_synced = not self._disk_works
+        if self._disk_works:
+            synced, self._syncing = self._syncing, []
+            self.store.log.write([write for write, _ in synced])
+            self._begin_sync()
+            for _, on_done in synced:
+                on_done(None)
 
     def close(self):
         pass
@@ -116,12 +142,16 @@ class Trio:
 
     level = FEATURE_LEVEL
 
-    def __init__(self, level=FEATURE_LEVEL, **settings):
+    def __init__(self, level=FEATURE_LEVEL, *, has_observer=False, **settings):
         self.level = level
         self.hands = Hands()
         self.failures = []
         self.servers = [Server(self, number) for number in (1, 2, 3)]
-        membership = Membership(tuple(Member(it.id, it.store.incarnation) for it in self.servers))
+        members = [Member(it.id, it.store.incarnation) for it in self.servers]
+        if has_observer:
+            self.servers.append(observer := Server(self, 4))
+            members.append(Member(observer.id, observer.store.incarnation, role=MemberRole.LEARNER))
+        membership = Membership(tuple(members))
         for server in self.servers:
             server.boot(membership, settings)
         for server in self.servers:
@@ -138,6 +168,14 @@ class Trio:
     @property
     def follower(self):
         return next(it for it in self.servers if not it.node.raft.is_leader)
+
+    def kill(self, server):
+        """Stop a server and close its links."""
+        server.node.ticker.stop()
+        server.drops = (object,)
+        for other in self.servers:
+            if other is not server:
+                other.handler.on_link_lost(server.id)
 
     def run(self):
         """Run until nothing is left to do at this moment."""

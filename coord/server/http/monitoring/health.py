@@ -6,7 +6,7 @@ import os
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.health.status_views import disk_alarms, is_short_alone
+from coord.health.status_views import NEEDED, disk_alarms, is_short_alone
 from coord.model.causes import Cause
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server import output
@@ -100,7 +100,8 @@ def _quorum(node: NodeAccess, state: Condition) -> Check:
 
 def _caught_up(state: Condition) -> Check:
     if not state.lag.is_caught_up:
-        return Check("caught-up", False, f"this server {state.lag.describe()}")
+        is_ok = state.excuses_lag and state.has_joined
+        return Check("caught-up", is_ok, f"this server {state.lag.describe()}")
     if not state.has_joined:
         return Check(
             "caught-up",
@@ -128,5 +129,7 @@ def _disk(node: NodeAccess, state: Condition) -> Check:
     is_stuck = state.is_stuck or (speeds is not None and speeds.sync_ms > state.lag.limit_ms)
     alarms = disk_alarms(shortage, refusal, "the data directory", is_stuck=is_stuck)
     says = "; ".join(f"{alarm.text}; {alarm.remedy}" for alarm in alarms)
-    is_ok = not is_stuck and not is_short_alone(shortage, refusal)
+    if is_stuck and state.is_needed:
+        says += f"; {NEEDED}"
+    is_ok = (not is_stuck or state.is_needed) and not is_short_alone(shortage, refusal)
     return Check("disk", is_ok, says or "enough space for writes")

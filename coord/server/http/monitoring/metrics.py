@@ -135,6 +135,11 @@ METRICS: Final = (
         lambda it: float(it.status.writes_allowed),
     ),
     _gauge(
+        "disk_stuck",
+        "1 while writes to the log hang, or writes to the tree fail",
+        lambda it: float(it.status.is_stuck),
+    ),
+    _gauge(
         "digest_alarm",
         "1 if the servers' states differ and no majority agrees",
         lambda it: float(it.status.digest_alarm),

@@ -66,10 +66,6 @@ def _wiped(single: Single, patch: pytest.MonkeyPatch) -> None:
     _listed(single, patch, incarnation=single.store.incarnation - 1)
 
 
-def _stuck(single: Single, patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(type(single.node.raft), "disk_is_stuck", True)
-
-
 @pytest.mark.parametrize(
     ("cause", "name", "says"),
     [
@@ -80,7 +76,6 @@ def _stuck(single: Single, patch: pytest.MonkeyPatch) -> None:
         pytest.param(_joining, "caught-up", "not a full member", marks=pytest.mark.uncompiled),
         pytest.param(_wiped, "caught-up", "not a full member", marks=pytest.mark.uncompiled),
         (_alarm, "digest", "differ"),
-        pytest.param(_stuck, "disk", "writes are stalled", marks=pytest.mark.uncompiled),
     ],
 )
 def test_each_fault_fails_exactly_one_readiness_check_with_a_reason(
