@@ -28,7 +28,7 @@ from coord.model.errors import (
 from coord.model.features import FEATURE_LEVEL
 from coord.model.kerberos import Acceptor, Naming, parse_rules
 from coord.model.limits import TICK_MS
-from coord.model.safe_advice import if_majority_holds_data, rejoin_empty
+from coord.model.safe_advice import if_majority_holds_data, rejoin_empty, replace_unreadable
 from coord.model.user_input import decode_text
 from coord.node.gateway.auth.audit import Audit
 from coord.node.node import Node
@@ -41,6 +41,7 @@ from coord.raft.config import RaftConfig
 from coord.raft.types import NodeId
 from coord.server.audit_file import AuditFile
 from coord.store.datadir import origin
+from coord.store.datadir.check_process import UnreadableError
 from coord.store.datadir.open import StoreOptions, open_member_store
 from coord.store.log.direct_log_writer import writer_of
 from coord.store.log.log_writer import MeasuredLogWriter
@@ -86,6 +87,9 @@ def open_store(config: Config, parts: Parts) -> MemberStore:
     )
     try:
         store = open_member_store(config.node.dir, options)
+    except UnreadableError as error:
+        advice = replace_unreadable(config.node.dir)
+        raise UnreadableError(f"{error}\n  The server cannot start. {advice}") from error
     except OnlyMemberError as error:
         raise CorruptionError(
             f"{error}\n  The server cannot start, and is its cluster's only member. Run `coord"

@@ -55,6 +55,14 @@ def rejoin_empty(directory: object = "DIR") -> str:
     )
 
 
+def replace_unreadable(directory: object = "DIR") -> str:
+    """Advise on a stopped server that cannot start because it cannot read its data."""
+    return (
+        "Make the file readable for the server's user. If the disk cannot read it, repair or change"
+        f" the disk, and replace the server: {rejoin_empty(directory)}"
+    )
+
+
 TWO_CLUSTERS: Final = (
     (
         "choose the cluster to keep, and stop every server of the other now: see 'Two clusters' in"

@@ -6,6 +6,7 @@ would block the server's event loop for seconds.
 
 from __future__ import annotations
 
+import errno
 import os
 import resource
 import signal
@@ -17,12 +18,17 @@ from pathlib import Path
 from typing import Final
 
 from coord.model.errors import CoordError, CorruptionError, NewerFormatError, StorageError
+from coord.store.engine.lmdb_kv import EXHAUSTION
+from coord.store.engine.lmdb_structure import GrewError
 
 DAMAGED: Final = 65
 """The exit status of a check that found corruption. The reason is on standard error."""
 _NEWER: Final = 78
 """The exit status of a check that found a newer format, which only a newer release can verify."""
-_FAILED: Final = 74
+_UNREADABLE: Final = 74
+_INCONCLUSIVE: Final = 71
+"""The exit status of a check that lacked a resource or was disturbed by commits."""
+_SHORTAGES: Final = frozenset({errno.ENOMEM, errno.EMFILE, errno.ENFILE})
 _NICE: Final = 10
 """The niceness added to a check's process, so that it does not delay the server's commits."""
 _PATIENCE_S: Final = 60
@@ -36,6 +42,10 @@ _DEATHS: Final = frozenset(
 
 class CheckProcessError(StorageError):
     """The check's process could not start or finish, which says nothing about the file."""
+
+
+class UnreadableError(StorageError):
+    """The check ran but could not read the file. The error may pass, so it is not damage."""
 
 
 def command_of(file: Path, module: str, *arguments: str) -> tuple[list[str], Mapping[str, str]]:
@@ -59,8 +69,8 @@ def judge(file: Path, status: int, said: str) -> None:
     """Interpret a check's ``subprocess`` return code and its standard error, ``said``.
 
     Raises CorruptionError if the check reported corruption, died of a fault such as SIGSEGV or
-    exceeded its CPU time. Raises NewerFormatError if the file needs a newer release, and
-    StorageError for other failures.
+    exceeded its CPU time. Raises NewerFormatError if the file needs a newer release,
+    UnreadableError if it could not be read, and CheckProcessError for other failures.
     """
     if status == 0:
         return
@@ -75,7 +85,7 @@ def judge(file: Path, status: int, said: str) -> None:
         name = signal.Signals(-status).name
         raise CorruptionError(f"{file}: damaged: verification crashed with {name}")
     reason = lines[-1] if lines else f"verification exited with status {status}"
-    kind = StorageError if status == _FAILED else CheckProcessError
+    kind = UnreadableError if status == _UNREADABLE else CheckProcessError
     raise kind(f"{file}: cannot be checked: {reason.removeprefix(f'{file}: ')}")
 
 
@@ -121,7 +131,7 @@ def run_as_check(check: Callable[[Sequence[str]], str], arguments: Sequence[str]
     _limit_patience()
     try:
         report = check(arguments)
-    except CoordError as error:
+    except (CoordError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         return _status_of(error)
     sys.stdout.write(report + "\n")
@@ -136,7 +146,17 @@ def _limit_patience() -> None:
         resource.setrlimit(resource.RLIMIT_CPU, (int(patience_s), most))
 
 
-def _status_of(error: CoordError) -> int:
+def _status_of(error: CoordError | OSError) -> int:
     if isinstance(error, CorruptionError):
         return DAMAGED
-    return _NEWER if isinstance(error, NewerFormatError) else _FAILED
+    if isinstance(error, NewerFormatError):
+        return _NEWER
+    return _INCONCLUSIVE if _is_unrelated_to_file(error) else _UNREADABLE
+
+
+def _is_unrelated_to_file(error: BaseException) -> bool:
+    if isinstance(error, (GrewError, *EXHAUSTION)):
+        return True
+    if isinstance(error, OSError):
+        return error.errno in _SHORTAGES
+    return error.__cause__ is not None and _is_unrelated_to_file(error.__cause__)

@@ -10,6 +10,7 @@ from pathlib import Path
 from coord.model.commands import END_ALL_SESSIONS, EXPIRE_SESSION, REAP_NODE
 from coord.model.errors import CorruptionError
 from coord.store.datadir import former_cluster
+from coord.store.datadir.check_process import UnreadableError
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, TREE_PREFIX
 from coord.store.datadir.lock import reading
 from coord.store.datadir.open import LOG
@@ -105,7 +106,7 @@ def _log_end(path: Path) -> LogEnd:
 def _tree_contents(tree: Finding) -> Contents | None:
     # A tree that the next start will rebuild (as in a copied data directory) is usually still
     # readable. Verify such a tree before reading it, because LMDB can abort on a corrupt file.
-    with suppress(CorruptionError):
+    with suppress(CorruptionError, UnreadableError):
         if tree.will_rebuild:
             verify_environment_in_child("tree", tree.path)
         if tree.will_rebuild or not tree.problem:

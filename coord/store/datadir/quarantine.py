@@ -13,9 +13,10 @@ from typing import Final
 
 from coord.file_lookup import exists, matching
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
+from coord.model.safe_advice import replace_unreadable
 from coord.raft.types import Index
 from coord.store.datadir import aside, modes
-from coord.store.datadir.check_process import CheckProcessError
+from coord.store.datadir.check_process import UnreadableError
 from coord.store.datadir.corruption_marker import CorruptionMarker
 from coord.store.datadir.files import (
     SNAPSHOT_SUFFIX,
@@ -105,7 +106,7 @@ class DirectoryDoctor:
             raise StorageError(f"{error.filename}: {error.strerror}") from error
 
     def _examine(self) -> Diagnosis:
-        log = self._verified("log", self._directory / LOG)
+        log = self._verified("log", self._directory / LOG, replace_unreadable(self._directory))
         snapshots = [self._snapshot(path) for path in self._snapshot_files()]
         if log.problem:
             return Diagnosis((log, *snapshots), log.problem, _cluster_of(snapshots))
@@ -124,7 +125,7 @@ class DirectoryDoctor:
             # tree instead. If it is intact, quarantining the marker lets the server start.
             problem = f"the tree is suspect and cannot be rebuilt: {doubt}"
             doubt, others = "", [*snapshots, Finding(marker.path, problem)]
-        tree = self._tree(log, doubt)
+        tree = self._tree(log, doubt, is_needed=needs_tree)
         findings = (found, *([tree] if tree is not None else []), *others)
         if tree is not None and not tree.problem:
             if lost := self._lost_entries(log, tree.path):
@@ -139,17 +140,19 @@ class DirectoryDoctor:
             )
         return Diagnosis(findings, lost, cluster_id, is_only_member=log.is_only_member)
 
-    def _verified(self, kind: str, path: Path) -> Finding:
+    def _verified(self, kind: str, path: Path, if_unreadable: str) -> Finding:
         self._on_part(path)
         try:
             verify_environment_in_child(kind, path)
         except CorruptionError as error:
             return Finding(path, str(error))
+        except UnreadableError as error:
+            raise UnreadableError(f"{error}. Nothing was changed. {if_unreadable}") from error
         return Finding(path)
 
-    def _tree(self, log: RaftLog, doubt: str) -> Finding | None:
+    def _tree(self, log: RaftLog, doubt: str, *, is_needed: bool) -> Finding | None:
         """Check the server's current tree, unless ``doubt`` gives a reason to rebuild it. Returns
-        None if the server has never had one."""
+        None if the server has never had one. ``is_needed`` means that it cannot be rebuilt."""
         shutdown_marker = log.shutdown_marker
         if shutdown_marker.generation == 0:
             return None
@@ -158,7 +161,13 @@ class DirectoryDoctor:
         reason = doubt or why_unsafe(shutdown_marker, identity, read_boot_id())
         if reason:
             return Finding(path, _WILL_REBUILD + reason, will_rebuild=True)
-        return self._verified("tree", path)
+        if is_needed:
+            return self._verified("tree", path, replace_unreadable(self._directory))
+        remedy = (
+            f"Make the file readable for the server's user, or move {path.name}/ out of"
+            f" {self._directory} if the disk cannot read it. The next start then rebuilds the tree"
+        )
+        return self._verified("tree", path, remedy)
 
     def _lost_entries(self, log: RaftLog, path: Path) -> str:
         env = open_reader(path, live=False)
@@ -179,10 +188,8 @@ class DirectoryDoctor:
             verify_in_child(path)
         except CorruptionError as error:
             return Finding(path, str(error))
-        except (NewerFormatError, CheckProcessError):
-            raise
-        except StorageError as error:
-            raise StorageError(
+        except UnreadableError as error:
+            raise UnreadableError(
                 f"{error}. Nothing was changed. Make the file readable for the server's user, or"
                 f" move it out of {SNAPSHOTS}/ if the disk cannot read it, and try again"
             ) from error

@@ -6,7 +6,8 @@ The page structure is checked without using LMDB. Then the records are read thro
 have no gaps or lost commits, and a tree must match its state digest. Pass ``--live`` if a server is
 using the file. A read transaction then keeps the server from reusing the pages being checked.
 
-Exit codes: 0 valid, 65 corrupt, 74 could not check, 78 newer format. Reasons go to standard error.
+Exit codes: 0 valid, 65 corrupt, 71 inconclusive, 74 unreadable, 78 newer format. Reasons go to
+standard error.
 """
 
 from __future__ import annotations

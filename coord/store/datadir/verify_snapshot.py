@@ -6,7 +6,7 @@ In order, the checks cover the SHA-256, the page structure (without using LMDB),
 metadata, and the state digest recomputed from every replicated record.
 
 A valid file gives one line of JSON and exit code 0. Otherwise the reason goes to standard error,
-with exit code 65 (corrupt), 74 (could not check) or 78 (newer format).
+with exit code 65 (corrupt), 71 (inconclusive), 74 (unreadable) or 78 (newer format).
 """
 
 from __future__ import annotations

@@ -45,6 +45,8 @@ _META_PAGE: Final = struct.Struct("=40xI92xQ")
 _SPARE_TXNS: Final = 4
 _LIVE_GROWTH_BYTES: Final = 8 << 30
 """Extra map space for reading a running server's file, which may grow meanwhile."""
+EXHAUSTION: Final = (lmdb.MemoryError, lmdb.ReadersFullError)
+"""The errors that mean a lack of memory or of reader slots, and say nothing about the file."""
 DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,

@@ -21,6 +21,10 @@ _LEAK: Final = re.compile(r"(\d+) page\(s\) are neither reachable nor in the fre
 _verify: Final[Callable[[str], list[str]]] = lmdb.verify.verify
 
 
+class GrewError(StorageError):
+    """Commits kept a check from finishing, which says nothing about the file."""
+
+
 def structural_problems(file: Path) -> list[str]:
     """List the problems in an LMDB file's pages without using LMDB, which can abort on corruption.
 
@@ -51,7 +55,7 @@ def live_structural_problems(file: Path) -> list[str]:
     size = file.stat().st_size
     problems = structural_problems(file)
     if file.stat().st_size > size and any(text in it for it in problems for text in _PAST_THE_END):
-        raise StorageError(f"{file}: the file grew at the start of each attempt to verify it")
+        raise GrewError(f"{file}: the file grew at the start of each attempt to verify it")
     return problems
 
 

@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 import sys
 from pathlib import Path
 
+import lmdb
 import pytest
 
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
-from coord.store.datadir.check_process import CheckProcessError, check_in_child, judge
+from coord.store.datadir.check_process import (
+    CheckProcessError,
+    UnreadableError,
+    check_in_child,
+    judge,
+    run_as_check,
+)
 from coord.store.datadir.corruption_marker import SUSPECT_FILE, CorruptionMarker
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
+from coord.store.engine.lmdb_structure import GrewError
 from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, catch_up, grow
 
 DIES = """
@@ -89,7 +98,7 @@ def test_with_a_marker_every_open_verifies_the_log_and_rejects_a_truncated_one(
         (-7, "", CorruptionError, "verification crashed with SIGBUS"),
         (-11, "x", CorruptionError, "SIGSEGV"),
         (-9, "", CheckProcessError, "cannot be checked: verification exited with status -9"),
-        (74, "no permission", StorageError, "cannot be checked: no permission"),
+        (74, "no permission", UnreadableError, "cannot be checked: no permission"),
         (1, "Traceback\nMemoryError", CheckProcessError, "cannot be checked: MemoryError"),
     ],
 )
@@ -101,6 +110,32 @@ def test_the_exit_status_of_a_check_distinguishes_corruption_from_other_failures
         judge(tmp_path, status, said)
     assert type(caught.value) is error
     judge(tmp_path, 0, said)
+
+
+def _caused_by(cause):
+    error = StorageError("cannot open")
+    error.__cause__ = cause
+    return error
+
+
+@pytest.mark.parametrize(
+    ("failure", "verdict"),
+    [
+        (OSError(errno.EIO, "Input/output error"), UnreadableError),
+        (_caused_by(OSError(errno.EACCES, "Permission denied")), UnreadableError),
+        (_caused_by(OSError(errno.EMFILE, "Too many open files")), CheckProcessError),
+        (_caused_by(lmdb.MemoryError("no address space")), CheckProcessError),
+        (GrewError("the file grew"), CheckProcessError),
+    ],
+)
+def test_a_busy_or_exhausted_machine_does_not_make_a_file_unreadable(tmp_path, failure, verdict):
+    """The scrub would otherwise restart the server to rebuild an intact tree."""
+
+    def check(_arguments):
+        raise failure
+
+    with pytest.raises(verdict):
+        judge(tmp_path, run_as_check(check, []), "failed")
 
 
 def test_checking_a_non_lmdb_file_raises_corruption_error_with_its_name(tmp_path: Path) -> None:
