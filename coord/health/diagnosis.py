@@ -82,7 +82,7 @@ def diagnose(views: Sequence[NodeView], *, believe_links: bool = False) -> Diagn
     down = [view for view in views if not view.is_up]
     found = _one_cluster(real + down, real, believe_links=believe_links)
     for rule in (
-        _with_lost_snapshots,
+        _with_endangered_data,
         _with_refused_clients,
         _with_shared_addresses,
         _with_refusals,
@@ -107,13 +107,14 @@ def diagnose(views: Sequence[NodeView], *, believe_links: bool = False) -> Diagn
     return replace(found, advice=(*certificate_remedies(down), *files, *found.advice))
 
 
-def _with_lost_snapshots(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
-    """Report servers without a snapshot even if the cluster does not serve. If a follower is behind
-    because its leader has no snapshot to send, put that first."""
+def _with_endangered_data(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
+    """Report servers without a snapshot or with unreadable files even if the cluster does not
+    serve. If a follower is behind because its leader has no snapshot to send, put that first."""
     lacking = [view for view in up if NO_SNAPSHOT in view.alarms]
-    if found.healthy or not lacking:
+    endangered = [view for view in up if view in lacking or view.has_unreadable_files]
+    if found.healthy or not endangered:
         return found
-    facts, advice = alarms_of(lacking)
+    facts, advice = alarms_of(endangered)
     for leader in (view for view in lacking if view.role == "leader"):
         followers = (view for view in up if view.leader == leader.id)
         if stuck := sorted(it.id for it in followers if it.log_last + 1 < leader.log_first):

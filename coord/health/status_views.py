@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 from coord.health.foreign import ForeignPeer
 from coord.health.lag import Lag
 from coord.health.server_network import Contact, ServerNetwork
+from coord.health.unreadable import remedy_for
 from coord.health.voter_tests import VoterTests
 from coord.model.causes import PEER_REFUSALS, Cause, Fault
 from coord.model.safe_advice import FREE_SPACE, WaitCause
@@ -184,6 +185,8 @@ class NodeView:
     """Running servers of other clusters. Empty up to release 0.7.0."""
     lockouts: tuple[Alarm, ...] = ()
     """Faults that keep new clients out but spare connected clients. Empty up to 0.8.0."""
+    has_unreadable_files: bool = False
+    """Whether the server's last check could not read a data file. False up to 0.10.0."""
 
     @classmethod
     def of(cls, answer: Answer) -> NodeView:
@@ -233,6 +236,7 @@ class NodeView:
                 for it in fields.get("foreign_peers", ())
             ),
             lockouts=tuple(_lockouts(fields)),
+            has_unreadable_files=bool(fields.get("unreadable_files")),
         )
 
     @property
@@ -307,6 +311,10 @@ def _alarms(fields: Mapping[str, Any]) -> list[Alarm]:
     if error := fields.get("last_snapshot_error"):
         remedy = "fix the cause, then run `coord snapshot` on that server"
         found.append(Alarm(f"its last snapshot failed: {error}", remedy, is_critical=False))
+    for file in fields.get("unreadable_files", ()):
+        kind = file["kind"]
+        text = f"its {kind} cannot be read: {file['error']}"
+        found.append(Alarm(text, remedy_for(fields), is_critical=kind != "snapshot"))
     return found
 
 

@@ -28,6 +28,7 @@ from coord.store.query.reader import TreeReader
 from coord.store.recovery.snapshot_store import SnapshotPolicy, SnapshotStore
 from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeRecovery
+from coord.store.recovery.unreadable_files import FileKey, UnreadableFile
 from coord.store.tables.write_behind import WriteBehind
 
 _HEADROOM_PER_BUFFER_BYTE: Final = 16
@@ -69,6 +70,8 @@ class MemberStore:
         self.log: Final = log
         self.snapshots: Final = snapshots
         self.space: Final = space
+        self.read_errors: Final = snapshots.read_errors
+        """The error of each file that the scrub could not read at its last check."""
         self._recovery = recovery
         self._make_worker = make_worker
         self._worker: Worker | None = None
@@ -112,6 +115,13 @@ class MemberStore:
     def rebuilt_because(self) -> str:
         """Why opening this store built a new tree; "" if the old one was reused."""
         return self._recovery.rebuilt_because
+
+    def unreadable_files(self) -> tuple[UnreadableFile, ...]:
+        """The files in use that the scrub could not read at their last check."""
+        in_use: list[FileKey] = [("log", 0), ("tree", self._recovery.generation)]
+        in_use += [("snapshot", meta.checksum) for meta in self.snapshots.kept()]
+        errors = self.read_errors
+        return tuple(UnreadableFile(key[0], errors[key]) for key in in_use if key in errors)
 
     def reader(self) -> TreeReader:
         """Create a reader of the tree. It is valid until a snapshot is installed."""

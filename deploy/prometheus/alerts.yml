@@ -124,6 +124,14 @@ groups:
           summary: "the last snapshot of {{ $labels.instance }} failed, so its log keeps growing"
           description: "`coord status` gives the cause. Fix it, then run `coord snapshot` on that server."
 
+      - alert: CoordFileUnreadable
+        expr: coord_unreadable_files{job="coord"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read one of its data files"
+          description: "Do not restart it, because it may not start again. Check its disk. The server rebuilds a tree or a snapshot by itself, but must be replaced if its log stays unreadable: `coord status` names the file and gives the steps."
+
       - alert: CoordLimitNear
         expr: coord_limit_used{job="coord", limit!="quota"} / coord_limit_max{job="coord"} >= 0.8
         for: 2m

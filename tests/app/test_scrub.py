@@ -15,6 +15,7 @@ from coord.model.errors import CorruptionError, StorageError
 from coord.raft.types import SnapshotMeta
 from coord.store.datadir import check_process
 from coord.store.datadir.files import SNAPSHOTS, snapshot_path
+from coord.store.log.raft_log import LogWrite
 from coord.store.store import MemberStore
 from tests.support.polling import until
 from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, grow, take
@@ -26,7 +27,7 @@ class Watched:
     """A store with one snapshot, and what its scrubber does."""
 
     def __init__(self, directory: Path, interval_s: float = 0) -> None:
-        machine = DirectoryMachine(directory)
+        machine = self.machine = DirectoryMachine(directory)
         self.store: MemberStore = bootstrapped(machine)
         grow(self.store, 50)
         self.meta: SnapshotMeta = take(machine, self.store)
@@ -187,3 +188,114 @@ async def test_an_unreadable_log_does_not_hide_damage_to_other_files(tmp_path, m
 
     assert watched.store.snapshots.kept() == ()
     assert [str(it) for it in watched.damage] == ["tree failed"]
+
+
+SCRIPTED = """#!/bin/sh
+case $3 in log | tree) kind=$3 ;; *) kind=snapshot ;; esac
+echo >> "$0.$kind.runs"
+step=$(cut -c "$(wc -l < "$0.$kind.runs")" "$0.$kind")
+case $step in .) exit 0 ;; x) echo "Input/output error" >&2; exit 74 ;; k) exit 1 ;; esac
+touch "$0.done"
+exec sleep 600
+"""
+
+
+async def scrub_through(watched, monkeypatch, *, log="....", snapshot="....", tree="...."):
+    """Scrub until the server would stop, or the scripted results of one kind of file run out.
+
+    "." is a successful check, "x" a read error, and "k" a check that could not run.
+    """
+    program = watched.machine.directory.with_name("python")
+    program.write_text(SCRIPTED)
+    program.chmod(0o755)
+    for kind, results in {"log": log, "snapshot": snapshot, "tree": tree}.items():
+        program.with_suffix(f".{kind}").write_text(results + "\n")
+    monkeypatch.setattr(sys, "executable", str(program))
+    children, spawn = [], asyncio.create_subprocess_exec
+
+    async def spawn_and_remember(*command, **options):
+        children.append(await spawn(*command, **options))
+        return children[-1]
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", spawn_and_remember)
+    watched.scrubber.start()
+    await until(lambda: watched.damage or program.with_suffix(".done").exists())
+    watched.scrubber.stop()
+    await until(lambda: len(asyncio.all_tasks()) == 1)
+    await children[-1].communicate()  # The event loop must outlive the check that was killed.
+    return [it.kind for it in watched.store.unreadable_files()]
+
+
+@pytest.fixture
+def often(tmp_path):
+    watched = Watched(tmp_path / "data", interval_s=0.001)
+    yield watched
+    watched.store.close(clean=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("results", "reported"),
+    [
+        ({"log": "xxx"}, ["log"]),
+        ({"log": "xk"}, ["log"]),
+        ({"log": "xx."}, []),
+        ({"snapshot": "x"}, ["snapshot"]),
+        ({"snapshot": "x."}, []),
+        ({"tree": "x.x"}, ["tree"]),
+        ({"tree": "x."}, []),
+        ({"tree": "kkk"}, []),
+        ({"tree": "xk"}, ["tree"]),
+        ({"tree": "xxx", "log": "xxxx"}, ["log", "tree"]),
+        ({"tree": "xxx", "snapshot": "xxxx"}, ["tree", "snapshot"]),
+        ({"tree": "xxx", "snapshot": "kkkk"}, ["tree"]),
+        ({"tree": "xx", "snapshot": "..x"}, ["tree", "snapshot"]),
+    ],
+    ids=str,
+)
+async def test_a_file_is_reported_until_a_check_succeeds_and_the_server_keeps_running(
+    often, monkeypatch, results, reported
+):
+    assert await scrub_through(often, monkeypatch, **results) == reported
+    assert often.damage == []
+    assert often.store.snapshots.kept() == (often.meta,)
+
+
+@pytest.mark.slow
+async def test_a_tree_that_is_unreadable_twice_in_a_row_is_given_up(often, monkeypatch):
+    await scrub_through(often, monkeypatch, tree="xx")
+
+    (error,) = often.damage
+    assert isinstance(error, CorruptionError)
+    assert "tree-1/data.mdb: cannot be checked: Input/output error" in str(error)
+
+
+@pytest.mark.slow
+async def test_an_unreadable_tree_is_kept_if_no_snapshot_could_rebuild_it(often, monkeypatch):
+    often.store.log.write([LogWrite(compact_before=often.meta.index + 1)])
+    often.store.snapshots.note_failure(often.meta.checksum, CorruptionError("wrong checksum"))
+
+    assert await scrub_through(often, monkeypatch, tree="xxx") == ["tree"]
+    assert often.damage == []
+
+
+@pytest.mark.slow
+async def test_an_unreadable_snapshot_is_not_replaced_from_an_unreadable_tree(often, monkeypatch):
+    """The copy would kill the server with SIGBUS, and it could not start again."""
+    await scrub_through(often, monkeypatch, tree="xx", snapshot="xx")
+
+    assert not often.store.snapshots.should_take()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("writes", [0, 1])
+async def test_replacing_an_unreadable_snapshot_ends_its_report(often, monkeypatch, writes):
+    with monkeypatch.context() as scripted:
+        assert await scrub_through(often, scripted, snapshot="x") == ["snapshot"]
+    assert often.store.snapshots.should_take()
+
+    if writes:
+        grow(often.store, writes)
+    take(often.machine, often.store)
+
+    assert often.store.unreadable_files() == ()

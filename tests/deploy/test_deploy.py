@@ -41,6 +41,7 @@ BAD = {
     "CoordQuotaFilling": None,
     "CoordDiskFilling": None,
     "CoordSnapshotFailing": 'coord_snapshot_failing{job="coord"} 1+0',
+    "CoordFileUnreadable": 'coord_unreadable_files{job="coord"} 1+0',
     "CoordLimitNear": None,
     "CoordFollowerBehind": 'coord_lag_seconds{job="coord"} 0+15',
     "CoordQuorumAtRisk": None,
@@ -81,6 +82,7 @@ GOOD = (
     'coord_voter_slow{job="coord", voter="2"} 0+0',
     'coord_term{job="coord"} 3+0',
     'coord_snapshot_failing{job="coord"} 0+0',
+    'coord_unreadable_files{job="coord"} 0+0',
     'coord_clock_seconds{job="coord", instance="b"} 502+15',
     'coord_clock_seconds{job="coord", namespace="other"} 0+15',
     'coord_tls_cas_info{job="coord", instance="b", digest="1"} 1+0',
@@ -97,7 +99,12 @@ GOOD = (
 
 ALERTS_OF_CHECK = {
     "members": ["CoordNodeDown", "CoordQuorumAtRisk", "CoordLinkBroken", "CoordFollowerBehind"],
-    "alarms": ["CoordReplicasDiffer", "CoordWritesRefused", "CoordSnapshotFailing"],
+    "alarms": [
+        "CoordReplicasDiffer",
+        "CoordWritesRefused",
+        "CoordSnapshotFailing",
+        "CoordFileUnreadable",
+    ],
     "clocks": ["CoordClocksDiffer"],
     "certificates": ["CoordCertificateExpiring", "CoordTrustedCAsDiffer"],
     "credentials": ["CoordCertificateExpiring", "CoordTokenExpiring"],

@@ -435,6 +435,44 @@ def test_servers_that_wait_for_the_bootstrap_report_the_reason() -> None:
     assert f"server 1: {waiting}" in found.reasons
 
 
+def _unreadable(*kinds):
+    return [{"kind": it, "error": f"/data/{it}: Input/output error"} for it in kinds]
+
+
+@pytest.mark.parametrize("leader", [0, 2])
+def test_unreadable_logs_are_each_reported_once_with_one_remedy(leader):
+    """Server 3 runs 0.10.0, which has no such field."""
+    sick = [_up(it, leader=leader, unreadable_files=_unreadable("log")) for it in (1, 2)]
+    found = diagnose([*sick, _up(3, leader=leader)])
+
+    assert not found.healthy
+    assert not found.is_only_degraded
+    assert [it for it in found.reasons if "cannot be read" in it] == [
+        f"server {it}: its log cannot be read: /data/log: Input/output error" for it in (1, 2)
+    ]
+    assert sum("one such server at a time" in it for it in found.advice) == 1
+
+
+@pytest.mark.parametrize(
+    ("kinds", "fields", "remedy"),
+    [
+        (["snapshot"], {}, "replaces the snapshot by itself"),
+        (["tree"], {}, "rebuilds the tree"),
+        (["tree"], {"lacks_snapshot": True}, "--join"),
+        (["tree", "snapshot"], {}, "--join"),
+        (["log"], {}, "--join"),
+        (["log"], {"members": MEMBERS[:2]}, "restore the cluster"),
+        (["log"], {"members": MEMBERS[:1]}, "restore the cluster"),
+    ],
+)
+def test_the_remedy_for_unreadable_files_fits_what_can_be_recovered(kinds, fields, remedy):
+    view = _up(1, leader=1, unreadable_files=_unreadable(*kinds), **fields)
+
+    (given,) = {it.remedy for it in view.alarms if "cannot be read" in it.text}
+    assert remedy in given
+    assert ("--join" in given) == (remedy == "--join")
+
+
 @pytest.mark.parametrize("leader", [0, 2])
 def test_a_server_without_a_snapshot_is_reported_once(leader):
     found = diagnose([_up(it, leader=leader, lacks_snapshot=it == 1) for it in (1, 2, 3)])

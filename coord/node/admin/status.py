@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from coord.node.settings import NodeSettings
     from coord.node.ticker import Ticker
     from coord.raft import NodeId, RaftNode
+    from coord.store.recovery.unreadable_files import UnreadableFile
     from coord.store.store import MemberStore
     from coord.watch.registry import WatchRegistry
 
@@ -156,6 +157,8 @@ class NodeStatus:
     sessions_max: int = 0
     lacks_snapshot: bool = False
     """Whether the log has been compacted and no usable snapshot reaches its start."""
+    unreadable_files: list[UnreadableFile] = field(default_factory=list)
+    """The data files that could not be read at their last check."""
 
     def as_dict(self) -> dict[str, Any]:
         told = asdict(self)
@@ -261,6 +264,7 @@ def describe(node: StatusSource) -> NodeStatus:
         wall_ms=node.clock.wall_ms(),
         sessions_max=node.settings.sessions_max,
         lacks_snapshot=node.store.snapshots.lacks_snapshot,
+        unreadable_files=list(node.store.unreadable_files()),
     )
 
 

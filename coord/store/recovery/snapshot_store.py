@@ -36,6 +36,7 @@ from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.recovery.interfaces import SnapshotStorage
 from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeRecovery
+from coord.store.recovery.unreadable_files import FileKey
 
 RETRY_CHECKS: Final = 30
 """While disk space is short, the delay after a failed snapshot is at most this many
@@ -106,6 +107,8 @@ class SnapshotStore:
         """Checksums of the suspect snapshots that failed a check. They are no longer used."""
         self._suspect = set(self._damaged)
         """Checksums of the snapshots to replace. Invariant: it includes ``_damaged``."""
+        self.read_errors: Final[dict[FileKey, str]] = {}
+        """See ``MemberStore.read_errors``."""
         self._replacement_pause = self._checks_to_replace = 0
         self._tree_bytes = 0
         self._quiet_checks = _QUIET_CHECKS + _QUIET_CHECKS_PER_EIGHTH * max(0, policy.delay_eighths)
@@ -345,6 +348,8 @@ class SnapshotStore:
                 self._storage.drop(meta)
         self._suspect &= {meta.checksum for meta in self._storage.kept() if meta.index > new.index}
         self._damaged &= self._suspect
+        # The copy of an unchanged tree has the same checksum as the file that it replaces.
+        self.read_errors.pop(("snapshot", new.checksum), None)
 
     def _prune(self) -> None:
         """Delete the verified snapshots, except the newest two and those marked as being sent since

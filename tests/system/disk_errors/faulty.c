@@ -9,6 +9,7 @@
  * PART is text that the path of a file must contain to be struck: "/log/", "/tree-".
  *
  *   eio-sync      syncs, and writes that are synchronous by themselves, fail with EIO
+ *   eio-read      reads from offset NUMBER onwards fail with EIO; mapped pages stay readable
  *   eio-write     writes fail with EIO
  *   enospc        writes fail with ENOSPC
  *   short         writes take half of what they are given, then fail with ENOSPC
@@ -221,9 +222,17 @@ MAPPING(mmap64, off64_t)
 OPENING(open)
 OPENING(open64)
 
+static int is_unreadable(int fd) {
+    struct order order;
+    return is_struck(fd, NULL, &order) && !strcmp(order.mode, "eio-read") &&
+           syscall(SYS_lseek, fd, 0, SEEK_CUR) >= order.number;
+}
+
 /* A short read returns at least one byte, because none would mean the end of the file. */
 #define READING(function, parameters, arguments)           \
     ssize_t function parameters {                          \
+        if (is_unreadable(fd))                             \
+            return errno = EIO, -1;                        \
         int how = fault_once("read", READ, fd, NULL);      \
         size -= how ? size / 2 : 0;                        \
         return how == 1 ? -1 : REAL(function) arguments;   \

@@ -191,6 +191,11 @@ METRICS: Final = (
         lambda it: float(bool(it.status.last_snapshot_error)),
     ),
     _gauge(
+        "unreadable_files",
+        "Data files that could not be read at their last check",
+        lambda it: len(it.status.unreadable_files),
+    ),
+    _gauge(
         "in_flight_bytes",
         "Size of the writes in flight",
         lambda it: it.node.gateway.window.bytes_in_flight,
