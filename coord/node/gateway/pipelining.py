@@ -56,6 +56,13 @@ LISTED_BYTES: Final = KIB
 WRITES_MAX: Final = 32
 """The most writes that may be ahead of unanswered reads at one time. Each such write starts a new
 apply batch, and these extra batches delay the writes of other clients."""
+KEPT_PLACES: Final = 8
+"""A connection leaves one of the WRITES_MAX places free for each write that it has in flight, up to
+this many. A busy client would otherwise take each place again as soon as it is free, and its
+neighbours would change from reading to writing only once per commit."""
+PLACE_BYTES: Final = 16 * KIB
+"""The part of BUDGET_BYTES that belongs to each place. Only a cost above it draws on the shared
+rest, so a few small reads fit however much other clients read."""
 _SHORT_REPLIES: Final = frozenset(
     {rq.Watch, rq.Unwatch, rq.AddWatch, rq.RemoveWatches, rq.CheckWatches, rq.WhoAmI}
 )
@@ -71,6 +78,7 @@ class _Overtaken(NamedTuple):
     seq: int
     reads: deque[Waiting]
     cost: int
+    """What the reads take from the shared part of the budget."""
 
 
 class Pipelining:
@@ -104,7 +112,7 @@ class Pipelining:
         self._pending = pending
         self._writer = writer
         self._window = window
-        self._room = BUDGET_BYTES
+        self._room = BUDGET_BYTES - WRITES_MAX * PLACE_BYTES
         self._in_steps: Waiting | None = None
         """The latest read that ``serve_before`` began to serve in steps. ``serve_early`` can run
         between those steps, and must not answer the read a second time."""
@@ -118,13 +126,14 @@ class Pipelining:
         first = conn.waiting[0]
         if not conn.waiting_writes or not conn.is_pipelined or first is conn.kept_in_place:
             return False
-        has_room = len(self.commands) < WRITES_MAX and self._window.has_room
+        kept = min(len(conn.in_flight), KEPT_PLACES)
+        has_room = len(self.commands) + kept < WRITES_MAX and self._window.has_room
         return has_room and conn.phase is Phase.ATTACHED and type(first.request) in _READS
 
     def overtake(self, conn: Connection) -> None:
         """Submit the first queued write if only reads precede it, and they fit the remaining
         budget. Otherwise it stays queued, and ``may_overtake`` becomes false."""
-        count, cost = _leading_reads(conn), 0
+        count, cost = _leading_reads(conn), -PLACE_BYTES
         write, seq = conn.waiting[count], conn.next_seq
         # A resent write can be answered from its stored result, which must follow the reads.
         if type(write.request) not in WRITES or not (conn.is_zookeeper or write.seq == seq):
@@ -146,6 +155,7 @@ class Pipelining:
             for read in reversed(reads):
                 conn.wait_first(read)
             return
+        cost = max(cost, 0)
         self.commands[_command(conn, -1)] = _Overtaken(conn, seq, reads, cost)
         self._room -= cost
 

@@ -278,6 +278,28 @@ def test_pipelined_writes_of_many_sessions_are_applied_in_shared_batches():
     assert batches.call_count < 4 * len(peers) // 2
 
 
+@pytest.mark.parametrize("busy", [1, 2])
+@pytest.mark.parametrize("size", [0, 60_000], ids=["places", "budget"])
+def test_a_quiet_client_still_pipelines_beside_busy_ones(busy, size):
+    """A looping client took all the room, and its neighbour's calls queued without end."""
+    single = Single()
+    *loops, quiet = [zoo(single) for _ in range(busy + 1)]
+    quiet.ok(create("/large", bytes(size)))
+    quiet.ok(create("/small", bytes(3_000)))
+    mixed = [get("/large"), put("/", b"")] * 15 + [get("/"), put("/", b"")] * 300
+    # Large reads use up the budget for replies before the places run out.
+    mixed = [get("/large")] * 11 + mixed
+    sent = [send_uncommitted(peer, put("/", b""), *mixed) for peer in loops]
+
+    xids, proposed = send_uncommitted(quiet, put("/", b""), *[get("/small"), put("/", b"")] * 2)
+
+    assert proposed == 3
+    assert sent[0][1] > 8
+    commit(quiet, xids)
+    for peer, (xids, _) in zip(loops, sent, strict=True):
+        commit(peer, xids)
+
+
 @pytest.mark.parametrize(("size", "between"), [(0, [count("/")]), (900_000, [])])
 def test_later_writes_wait_for_a_full_write_window_or_a_count_of_descendants(size, between):
     peer = zoo(Single())
