@@ -17,6 +17,10 @@ CERTIFICATE_REMEDIES: Final = {
     Cause.CERTIFICATE_WITHOUT_USER: "give the certificate a user, or log in with --auth-user,"
     " --auth-file or COORD_AUTH",
 }
+IF_FULL: Final = (
+    "if a server has too many connections, `coord doctor --hosts unix:PATH` on its local socket"
+    " names the host that has the most"
+)
 STOP_NO_OTHER: Final = "do not stop or replace another server until the status is healthy"
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from coord.health.caught_up import advice_for
 from coord.health.findings import (
     CERTIFICATE_REMEDIES,
+    IF_FULL,
     STOP_NO_OTHER,
     Diagnosis,
     Waiting,
@@ -38,7 +39,10 @@ def unreachable(views: Sequence[NodeView]) -> Diagnosis:
             headline = "the servers require a login"
     elif Cause.CLOSED_AFTER_HANDSHAKE in causes:
         headline = "the servers close the connection after the TLS handshake"
-        advice = ("look for the reason in a server's log, and replace a revoked certificate",)
+        advice = (
+            "look in a server's log for 'too many connections', or replace a revoked certificate",
+            IF_FULL,
+        )
     elif Cause.TLS in causes:
         advice = ("check the TLS options: see docs/operations/tls.md",)
     elif Cause.NO_USERS in causes:
@@ -50,6 +54,9 @@ def unreachable(views: Sequence[NodeView]) -> Diagnosis:
     elif Cause.LOGIN_REFUSED in causes:
         headline = "the servers refused the login"
         advice = ("check the credentials in --auth-user, --auth-file or COORD_AUTH",)
+    elif Cause.CLOSED_AT_ONCE in causes:
+        headline = "the servers close new connections"
+        advice = (IF_FULL, "otherwise check --hosts, the TLS options and any proxy on the way")
     return Diagnosis(
         serving=False,
         healthy=False,

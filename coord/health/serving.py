@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from coord.health.caught_up import advice_for, not_caught_up, up_to_date
 from coord.health.findings import (
+    IF_FULL,
     STOP_NO_OTHER,
     Diagnosis,
     Fact,
@@ -27,6 +28,7 @@ from coord.health.links import (
 from coord.health.status_views import TROUBLESHOOTING, MemberView, NodeView, members_of, removed
 from coord.health.stopping import one_end
 from coord.health.voter_tests import Pair, failed_links
+from coord.model.causes import Cause
 from coord.model.text import servers_listed
 
 
@@ -35,7 +37,9 @@ def _advice_on_hidden(views: Sequence[NodeView], hidden: Sequence[MemberView]) -
         return ["a joining server may not answer until it has the data: try again soon"]
     if certificate_remedies(views):
         return []
-    return ["to check every server, list addresses that work from here in --hosts"]
+    advice = ["to check every server, list addresses that work from here in --hosts"]
+    closing = (Cause.CLOSED_AT_ONCE, Cause.CLOSED_AFTER_HANDSHAKE)
+    return [IF_FULL, *advice] if any(view.cause in closing for view in views) else advice
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,8 @@ class Cause(StrEnum):
     CONNECTION_REFUSED = "connection_refused"
     TIMEOUT = "timeout"
     UNRESOLVED = "unresolved"
+    CLOSED_AT_ONCE = "closed_at_once"
+    """A new connection was closed before any reply, which is how a full server refuses it."""
 
     # TLS. REVOKED, UNKNOWN_CA and EXPIRED are also values of ``HandshakeError.cause``.
     TLS = "tls"
@@ -76,6 +78,8 @@ class Cause(StrEnum):
     """A file, an address or the installation is unsuitable, and waiting cannot help."""
 
 
+MAY_BE_FULL: Final = "it may have too many connections"
+"""Said of a server that closes a new connection before any reply."""
 PEER_REFUSALS: Final = frozenset(
     {Cause.TLS, Cause.PEER_REFUSED, Cause.TOO_OLD, Cause.OTHER_CLUSTER, Cause.NOT_MEMBER}
 )

@@ -64,6 +64,13 @@ class HandshakeError(ConnectionError):
         self.text = text
 
 
+def is_hang_up(error: BaseException) -> bool:
+    """Whether the other end closed the connection, with or without TLS, and gave no reason."""
+    if isinstance(error, HandshakeError):
+        return error.cause == "closed"
+    return isinstance(error, ConnectionResetError | ConnectionAbortedError | BrokenPipeError)
+
+
 def revoked_by_server() -> HandshakeError:
     return HandshakeError("revoked", _REJECTED.format(other="server") + ": it has been revoked")
 

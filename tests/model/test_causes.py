@@ -165,6 +165,7 @@ def _verdict(views):
         (_no_answer, Cause.OTHER, "start the servers"),
         (_no_answer, Cause.TLS, "check the TLS options"),
         (_no_answer, Cause.CLOSED_AFTER_HANDSHAKE, "replace a revoked certificate"),
+        (_no_answer, Cause.CLOSED_AT_ONCE, "too many connections"),
         (_no_answer, Cause.REVOKED, "use another certificate"),
         (_no_answer, Cause.UNKNOWN_CA, "trust each other's CA"),
         (_no_answer, Cause.EXPIRED, "renew the expired"),

@@ -13,7 +13,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol, cast
 
-from coord.tls.failures import TLS_REQUIRED, HandshakeError
+from coord.model.causes import MAY_BE_FULL
+from coord.tls.failures import TLS_REQUIRED, HandshakeError, is_hang_up
 from coord.tls.stream import dial_with
 from coord_client._network.resolver import Resolver
 from coord_client._runtime.forks import private_socket
@@ -42,7 +43,9 @@ def random_spread() -> float:
 
 
 def reason_of(error: Exception) -> str:
-    return str(error) or type(error).__name__
+    """Explain why connecting failed."""
+    reason = str(error) or type(error).__name__
+    return f"{reason}; {MAY_BE_FULL}" if is_hang_up(error) else reason
 
 
 class LinkOwner(Protocol):
@@ -90,6 +93,8 @@ class Link(asyncio.Protocol):
             self.on_closed()
         if isinstance(exc, HandshakeError):
             self.leave(str(exc))
+        elif self._is_new and (exc is None or is_hang_up(exc)):
+            self.leave(f"the server closed the connection without replying; {MAY_BE_FULL}")
         elif exc:
             self.leave(f"the connection was lost ({exc})")
         else:

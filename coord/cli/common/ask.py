@@ -14,7 +14,7 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from coord.model import kerberos
 from coord.model.authorization import LOGIN_REQUIRED, NO_USERS
-from coord.model.causes import Cause, Fault, cause_of_error
+from coord.model.causes import MAY_BE_FULL, Cause, Fault, cause_of_error
 from coord.model.errors import (
     AuthFailedError,
     ConnectionLostError,
@@ -25,7 +25,7 @@ from coord.model.errors import (
 )
 from coord.model.requests import STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
-from coord.tls.failures import TLS_REQUIRED, HandshakeError
+from coord.tls.failures import TLS_REQUIRED, HandshakeError, is_hang_up
 from coord.tls.stream import dial
 from coord_client._network.auth_source import AuthSource, Offer
 from coord_client._network.kerberos import token_for
@@ -33,12 +33,21 @@ from coord_client.hosts import SOCKET_PREFIX, Host, parse_connect_string, parse_
 
 PATIENCE_S: Final = 2.0
 """A short time limit for a server's reply, used mainly once another server has answered."""
-_UNREACHED: Final = (Cause.TIMEOUT, Cause.CONNECTION_REFUSED, Cause.UNRESOLVED, Cause.OTHER)
+_UNREACHED: Final = (
+    Cause.TIMEOUT,
+    Cause.CONNECTION_REFUSED,
+    Cause.UNRESOLVED,
+    Cause.CLOSED_AT_ONCE,
+    Cause.OTHER,
+)
 _READ_BYTES: Final = 1 << 16
 SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"
 CLOSED_AFTER_HANDSHAKE: Final = (
-    "the server closed the connection after the TLS handshake, so the certificate may be revoked"
+    f"the server closed the connection after the TLS handshake; {MAY_BE_FULL},"
+    " or the certificate may be revoked"
 )
+_CLOSED: Final = "the server closed the connection without replying"
+_CLOSED_AT_ONCE: Final = Fault(f"{_CLOSED}; {MAY_BE_FULL}", Cause.CLOSED_AT_ONCE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,14 +160,14 @@ class Channel:
             reply = await _reply(reader, self._codec, xid, self.address)
         except OSError as error:
             refused = isinstance(error, HandshakeError)
-            raise _lost(self.address, _fault_of(error), definite=refused) from error
+            fault = _fault_of(error, is_new=xid == 1)
+            raise _lost(self.address, fault, definite=refused) from error
         if reply is not None:
             return reply
         # Servers up to 0.5.0 just close the connection if the client's certificate is revoked.
         if self._tls is not None and xid == 1:
             raise _lost(self.address, Fault(CLOSED_AFTER_HANDSHAKE, Cause.CLOSED_AFTER_HANDSHAKE))
-        text = "the server closed the connection without replying"
-        raise _lost(self.address, Fault(text, Cause.OTHER))
+        raise _lost(self.address, _CLOSED_AT_ONCE if xid == 1 else Fault(_CLOSED, Cause.OTHER))
 
 
 async def ask(
@@ -196,7 +205,7 @@ async def _open_at(
     try:
         return await _open(parse_host(address), tls)
     except OSError as error:
-        raise _lost(address, _fault_of(error), definite=True) from error
+        raise _lost(address, _fault_of(error, is_new=True), definite=True) from error
     except UnicodeError as error:  # Python checks the labels of a name before it resolves it.
         raise _lost(address, Fault("not a valid host name", Cause.OTHER), definite=True) from error
 
@@ -231,7 +240,12 @@ def _lost(address: str, fault: Fault, *, definite: bool = False) -> ConnectionLo
     return ConnectionLostError(f"{address}: {fault.text}", definite=definite).because(fault.cause)
 
 
-def _fault_of(error: OSError) -> Fault:
+def _fault_of(error: OSError, *, is_new: bool) -> Fault:
+    """Explain a connection's error. ``is_new`` means that the server has not replied on it yet."""
+    if is_new and is_hang_up(error):
+        if isinstance(error, HandshakeError):
+            return Fault(f"{error}; {MAY_BE_FULL}", Cause.CLOSED_AT_ONCE)
+        return _CLOSED_AT_ONCE
     if isinstance(error, HandshakeError):
         is_specific = error.cause in (Cause.REVOKED, Cause.UNKNOWN_CA, Cause.EXPIRED)
         return Fault(str(error), Cause(error.cause) if is_specific else Cause.TLS)
