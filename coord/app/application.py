@@ -38,6 +38,7 @@ from coord.config.loader import DEFAULT
 from coord.model.authorization import FIRST_USER, NO_USERS
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, CorruptionError, StorageError
+from coord.model.limits import LOCAL_SPARE
 from coord.node.access import NodeAccess
 from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, hello_after
 from coord.server import output
@@ -149,10 +150,12 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 def _within_descriptor_limit(config: Config) -> Config:
     """Raise the open file limit to fit ``limits.connections_max``. If that fails, lower the
-    setting, so that clients leave enough descriptors for the log, snapshots and peers."""
+    setting, so that clients leave enough descriptors for the log, snapshots, peers and the local
+    socket."""
     import resource  # noqa: PLC0415 - POSIX only
 
     spare = SPARE_DESCRIPTORS + (2 * PENDING_MAX if config.tls.is_enabled else 0)
+    spare += LOCAL_SPARE if config.local.socket else 0
     wanted = config.limits.connections_max + spare
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from coord.config import loader
 from coord.config.comparison import security_settings, shared_settings
 from coord.model.networks import is_loopback
+from coord.model.types import NO_SESSION
 from coord.server.words import machine
 from coord.store.datadir.aside import quarantine_bytes
 from coord.store.engine.file_system import is_remote, kind_of
@@ -43,13 +44,16 @@ class ProcessInfo:
     def collect(self) -> ProcessDiagnostics:
         config, node, listener = self._config, self._node, self._listener
         limits = config.limits
+        host, busiest = listener.busiest_address
+        # The local socket's spare connections do not count as use of the limit.
+        connections = min(listener.connections, limits.connections_max)
         usage: Usage = {
-            "connections": [listener.connections, limits.connections_max],
+            "connections": [connections, limits.connections_max],
             "quota": [node.store.machine.data_bytes, config.storage.quota_bytes],
         }
         if (per_address := limits.connections_per_address_max) < limits.connections_max:
-            busiest = listener.connections_of_busiest_address
             usage["connections_per_address"] = [busiest, per_address]
+        largest = [busiest, host, NO_SESSION]
         files = [machine.open_descriptors(), machine.descriptors_max()]
         mode, volume_bytes = None, 0
         with suppress(OSError):
@@ -57,6 +61,7 @@ class ProcessInfo:
             volume_bytes = shutil.disk_usage(config.node.dir).total
         measured: ProcessDiagnostics = {
             "usage": usage,
+            "largest_users": {"connections": largest, "connections_per_address": largest},
             "open_files": files,
             "directory_mode": mode,
             "quarantine_bytes": quarantine_bytes(config.node.dir),

@@ -10,7 +10,7 @@ The two classes are ``@final``, so that mypy notices an ``in`` test for an undec
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal, NotRequired, TypedDict, final
+from typing import Any, Final, Literal, NotRequired, TypedDict, final
 
 from coord.health.foreign import ForeignPeer
 from coord.health.server_network import ServerNetwork
@@ -22,6 +22,7 @@ LimitName = Literal[
     "connections",
     "connections_per_address",
     "ephemerals",
+    "http_watches",
     "quota",
     "sessions",
     "watch_bytes",
@@ -29,6 +30,11 @@ LimitName = Literal[
 ]
 Usage = dict[LimitName, list[int]]
 """Maps a limit's name to [current use, limit]. A later release may add names."""
+NEARLY: Final = 0.8
+"""A limit is near once this share of it is used."""
+LargestUsers = dict[LimitName, list[Any]]
+"""Maps a limit's name to [use, host, session] of its largest user. The session is 0 if the use is
+that of the whole host."""
 
 
 class LoopbackOperators(TypedDict):
@@ -75,6 +81,7 @@ class ProcessDiagnostics(_ProcessFacts):
     """The part of ``Diagnostics`` that ``coord.app`` supplies."""
 
     usage: NotRequired[Usage]
+    largest_users: NotRequired[LargestUsers]
 
 
 class ServerReport(TypedDict):
@@ -101,6 +108,8 @@ class Diagnostics(ServerReport, _ProcessFacts):
     of the same name, although no operator has enabled Kerberos for that user."""
     expiring: NotRequired[dict[str, Expiring]]
     """Since 0.8.0. The keys are "certificate" and "token"."""
+    largest_users: NotRequired[LargestUsers]
+    """Since 0.11.0. Covers the limits that are near. Empty if the requester may not see clients."""
 
 
 @final

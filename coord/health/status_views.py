@@ -311,8 +311,8 @@ def _alarms(fields: Mapping[str, Any]) -> list[Alarm]:
 
 
 def _lockouts(fields: Mapping[str, Any]) -> list[Alarm]:
-    """Find the faults that keep new clients out. The connection limit is not checked, because a
-    server at that limit refuses the status request too."""
+    """Find the faults that keep new clients out. The connection limit is left to ``coord doctor``,
+    because new clients can use another server."""
     found = []
     if (most := fields.get("sessions_max")) and fields["sessions"] >= most:
         remedy = "check the clients for a leak of sessions, or raise limits.sessions_max"

@@ -59,6 +59,12 @@ SESSION_TIMEOUT_MS_CEILING: Final = 2**31 - 1
 SESSION_TIMEOUT_MS: Final = 10_000
 TAKEOVER_MS_MAX: Final = 60_000
 SESSIONS_MAX: Final = 200_000
+LOCAL_SPARE: Final = 16
+"""How many connections and sessions the local socket may have beyond the limits, so that a leak
+does not lock out the operator."""
+HTTP_WATCHES_MAX: Final = 128
+HTTP_WATCH_CLIENT: Final = "http watch"
+"""The client name of the sessions that count towards HTTP_WATCHES_MAX."""
 SESSION_ID_MAX: Final = 2**64 - 1
 """The largest session id. Ids imported from ZooKeeper use all 64 bits."""
 EPHEMERALS_PER_SESSION_MAX: Final = 50_000

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from coord.model.limits import DATA_BYTES_MAX, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX
+from coord.model.limits import DATA_BYTES_MAX, INPUT_BYTES_MAX, LOCAL_SPARE, OUTPUT_BYTES_MAX
 from coord.model.networks import LOCAL_SOCKET
 from coord.node.peers.link import set_keepalive
 from coord.node.scheduler import Priority, Scheduler, named
@@ -135,16 +135,18 @@ class ClientListener:
         return len(self._open)
 
     @property
-    def connections_of_busiest_address(self) -> int:
-        return max(self._by_address.values(), default=0)
+    def busiest_address(self) -> tuple[str, int]:
+        """The host that has the most connections, and their number."""
+        return self._by_address.most_common(1)[0] if self._open else ("", 0)
 
     def admit(self, connection: ListenedConnection, host: str) -> bool:
         """Count a new connection. Returns False if a limit is reached or the server is stopping."""
         if self._is_stopping:  # A socket accepted before ``stop_accepting`` may still arrive here.
             return False
+        spare = LOCAL_SPARE if isinstance(connection, _LocalConnection) else 0
         if (
-            len(self._open) >= self._connections_max
-            or self._by_address[host] >= self._per_address_max
+            len(self._open) >= self._connections_max + spare
+            or self._by_address[host] >= self._per_address_max + spare
         ):
             if self.refused % REFUSALS_PER_LINE == 0:
                 log.warning(

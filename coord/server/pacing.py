@@ -16,7 +16,7 @@ from coord.model.limits import (
     OUTPUT_BYTES_MAX,
 )
 from coord.model.steps import Steps
-from coord.model.types import NO_SESSION
+from coord.node.gateway.base.limit_hits import Sessionless
 from coord.node.gateway.output.jobs import describe
 from coord.node.scheduler import Priority
 from coord.protocol.native.server import NativeCodec
@@ -202,7 +202,7 @@ class PacedConnection(ClientConnection):
 
     def drop(self, error: CoordError) -> None:
         """Close at once because of a limit. The client can reconnect and keeps its session."""
-        self._gateway.traffic.limits.refused(self._conn or _Newcomer(self._address), error)
+        self._gateway.traffic.limits.refused(self._conn or Sessionless(self._address), error)
         if self._transport is not None:
             self._transport.abort()
 
@@ -211,14 +211,6 @@ class PacedConnection(ClientConnection):
 
     def _describe(self) -> dict[str, object]:
         return {"address": self._address} if self._conn is None else describe(self._conn, None)
-
-
-class _Newcomer:
-    """Identifies, in a limit report, a client socket that has no gateway connection."""
-
-    def __init__(self, address: str) -> None:
-        self.session = NO_SESSION
-        self.address = address
 
 
 class Shared:

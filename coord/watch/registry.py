@@ -163,6 +163,9 @@ class WatchRegistry:
     def count_of(self, owner: Owner) -> int:
         return self._usage.counts.get(owner, 0)
 
+    def bytes_of(self, owner: Owner) -> int:
+        return self._usage.sizes.get(owner, 0)
+
     def is_open(self, stream: Stream) -> bool:
         streams = self._streams.get(stream.owner)
         return streams is not None and streams.get(stream.watch_id) is stream

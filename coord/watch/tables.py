@@ -25,10 +25,11 @@ _SHARD_MASK: Final = SHARDS - 1
 
 
 class Usage:
-    """The number and size of the watches in a registry. ``counts`` holds no zeros."""
+    """The number and size of the watches in a registry. ``counts`` and ``sizes`` hold no zeros."""
 
     def __init__(self) -> None:
         self.counts: dict[Owner, int] = {}
+        self.sizes: dict[Owner, int] = {}
         self.watches = 0
         self.size = 0
         self.paths = 0
@@ -49,17 +50,20 @@ class Usage:
 
     def add(self, owner: Owner, path: str) -> None:
         self.counts[owner] = self.counts.get(owner, 0) + 1
+        size = WATCH_BYTES + len(path)
+        self.sizes[owner] = self.sizes.get(owner, 0) + size
         self.watches += 1
-        self.size += WATCH_BYTES + len(path)
+        self.size += size
 
     def remove(self, owner: Owner, path: str) -> None:
-        left = self.counts[owner] - 1
+        left, size = self.counts[owner] - 1, WATCH_BYTES + len(path)
         if left:
             self.counts[owner] = left
+            self.sizes[owner] -= size
         else:
-            del self.counts[owner]
+            del self.counts[owner], self.sizes[owner]
         self.watches -= 1
-        self.size -= WATCH_BYTES + len(path)
+        self.size -= size
 
 
 class WatchTable:

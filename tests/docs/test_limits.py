@@ -33,7 +33,7 @@ HTTP = {
     "Connections": [app.CONNECTIONS_MAX, app.SPARE_CONNECTIONS],
     "Active clients, by address and user": [pool.CALLERS_MAX],
     "HTTP sessions": [pool.LEASES_MAX],
-    "Watches": [watch.WATCHES_MAX],
+    "Watches": [watch.HTTP_WATCHES_MAX],
     "Logins": [logins.LOGINS_MAX, logins.LOGIN_S * 1_000],
     "Visible tabs of the web UI": [feed_stream.PAGES_MAX],
     "Znodes that one tab follows": [feed_stream.DIRECTORIES_MAX],

@@ -8,6 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
 from coord.model.features import FEATURE_LEVEL
+from coord.node.admin.inspection import REUSE_MS
 from coord.node.admin.peer_calls import CALL_MS_MAX
 from coord.node.gateway.base import sampler
 from coord.node.no_host import NoHost
@@ -136,6 +137,45 @@ def test_diagnostics_report_usage_and_only_recent_limit_hits():
     assert _report(watcher, rq.DIAGNOSTICS)["limit_hits"] == {"sessions": 1}
     single.node.inspector.take_baseline()
     assert _report(watcher, rq.DIAGNOSTICS)["limit_hits"] == {}
+
+
+def test_diagnostics_name_the_largest_user_of_each_limit_that_is_near():
+    limits = {"ephemerals_per_session_max": 2, "watches_per_connection_max": 2}
+    single = Single(feature_level=FEATURE_LEVEL, sessions_max=5, watch_bytes_max=12_000, **limits)
+    watcher, owner = single.client("10.0.0.1:1"), single.client("10.0.0.2:1")
+    assert _report(owner, rq.DIAGNOSTICS)["largest_users"] == {}
+    single.client("10.0.0.2:2")
+    third = single.client("10.0.0.3:1")
+    for path in "/a", "/b":
+        owner.call(create(path)._replace(mode=1))
+        watcher.call(get(path, watch=True))
+    long_path = "/" + "x" * 9_000
+    owner.call(create(long_path))
+    third.call(get(long_path, watch=True))
+    single.pass_ms(REUSE_MS)
+
+    found = _report(owner, rq.DIAGNOSTICS)["largest_users"]
+
+    size, host, _ = found.pop("watch_bytes")
+    assert (size > 9_000, host) == (True, "10.0.0.3")
+    assert found == {
+        "sessions": [2, "10.0.0.2", 0],
+        "ephemerals": [2, "10.0.0.2", owner.conn.session],
+        "watches": [2, "10.0.0.1", watcher.conn.session],
+    }
+
+
+def test_the_largest_users_are_hidden_from_a_confined_user_and_from_an_older_peer():
+    """An older peer would pass them on to any client."""
+    single = Single(feature_level=FEATURE_LEVEL, sessions_max=2)
+    operator = single.client(LOCAL)
+    change(operator, "add_user", name="ann", password="secret-of-ann")
+    ann = logged_in(single, b"ann:secret-of-ann")
+    single.pass_ms(REUSE_MS)
+
+    assert "sessions" in _report(operator, rq.DIAGNOSTICS)["largest_users"]
+    assert _report(ann, rq.DIAGNOSTICS)["largest_users"] == {}
+    assert single.node.inspector.report(rq.DIAGNOSTICS, {"names": True})[0]["largest_users"] == {}
 
 
 def test_diagnostics_show_security_settings_only_to_operators():

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from coord.app.parts import NodeLoop
+from coord.model.limits import LOCAL_SPARE
 from coord.node.gateway.base.connection import Connection
 from coord.node.scheduler import Scheduler
 from coord.server import read_queue
@@ -116,13 +117,36 @@ async def test_connection_counts_rise_and_fall_as_clients_connect_and_disconnect
 ) -> None:
     writers = [await front.client() for _ in range(3)]
     await front.hears("open", 3)
-    assert front.listener.connections == front.listener.connections_of_busiest_address == 3
+    assert front.listener.connections == front.listener.busiest_address[1] == 3
 
     for writer in writers:
         await gone(writer)
     await front.hears("closed", 3)
-    assert front.listener.connections == front.listener.connections_of_busiest_address == 0
+    assert front.listener.connections == front.listener.busiest_address[1] == 0
     assert front.heard.count("lost") == 3
+
+
+async def test_the_local_socket_has_a_few_connections_beyond_the_limits(socket_path) -> None:
+    front = Front(1, 1)
+    await front.start()
+    local = socket.socket(socket.AF_UNIX)
+    local.bind(str(socket_path))
+    front.listener.start_local(local)
+    writers = [await front.client()]
+    await front.hears("open")
+
+    for _ in range(LOCAL_SPARE):
+        writers.append((await asyncio.open_unix_connection(socket_path))[1])
+        writers[-1].write(OPENING)
+    await front.hears("open", 1 + LOCAL_SPARE)
+    reader, one_more = await asyncio.open_unix_connection(socket_path)
+
+    assert await reader.read(1) == b""
+    assert await refused(front)
+    for writer in *writers, one_more:
+        await gone(writer)
+    await front.hears("closed", len(writers))
+    front.listener.stop_accepting()
 
 
 @pytest.mark.parametrize("limits", [(2, 10), (10, 2)], ids=["in-all", "per-address"])

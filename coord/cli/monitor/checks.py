@@ -14,9 +14,10 @@ from coord.cli.common.output import elapsed, moment, size
 from coord.cli.monitor import kerberos_report, loopback_report
 from coord.config import comparison
 from coord.health import diagnosis, findings, status_views
-from coord.health.reports import Diagnostics, LimitName
+from coord.health.reports import NEARLY, Diagnostics, LimitName
 from coord.model.histogram import quantile
 from coord.model.limits import MIB, SPACE_RESERVE_BYTES
+from coord.model.networks import LOCAL_SOCKET
 from coord.model.safe_advice import UNCONFIRMED_RESTORE
 from coord.model.text import servers_listed
 from coord.tls.expiry import expiring
@@ -27,7 +28,6 @@ WARNING: Final = "warning"
 CRITICAL: Final = "critical"
 LEVELS: Final = (OK, NOT_CHECKED, WARNING, CRITICAL)
 
-NEARLY: Final = 0.8
 LOG_WRITES_MIN: Final = 20
 TICKS_MIN: Final = 50
 OFFSET_MS_MAX: Final = 1_000
@@ -43,8 +43,10 @@ _LIMITS: Final[dict[LimitName, tuple[str, str]]] = {
     "ephemerals": ("ephemeral znodes in one session", "limits.ephemerals_per_session_max"),
     "watches": ("watches on one connection", "limits.watches_per_connection_max"),
     "watch_bytes": ("bytes of watches", "limits.watch_bytes_max"),
+    "http_watches": ("HTTP watches", ""),
 }
-_SETTING_OF_HIT: Final = {name: key for name, (_, key) in _LIMITS.items()} | {
+"""What each limit counts, and its setting if it has one."""
+_SETTING_OF_HIT: Final = {name: key for name, (_, key) in _LIMITS.items() if key} | {
     "connections": "limits.connections_max or limits.connections_per_address_max",
     "request_bytes": "zookeeper.request_bytes_max",
     "multi_bytes": "limits.multi_bytes_max",
@@ -416,17 +418,36 @@ def _open_files(report: Report) -> Results:
 
 
 def _limits(report: Report) -> Results:
-    usage = report.diagnostics["usage"]
     found = [
-        Result(
-            CRITICAL if used >= limit else WARNING,
-            f"{used} of {limit} {_LIMITS[name][0]}",
-            f"check the clients for a leak, or raise {_LIMITS[name][1]}",
-        )
-        for name, (used, limit) in usage.items()
+        _near_limit(report.diagnostics, name)
+        for name, (used, limit) in report.diagnostics["usage"].items()
         if name in _LIMITS and used >= NEARLY * limit
     ]
     yield from found or [Result(OK, f"all under {NEARLY:.0%}")]
+
+
+def _near_limit(details: Diagnostics, name: LimitName) -> Result:
+    (used, limit), (counted, setting) = details["usage"][name], _LIMITS[name]
+    message, suspect = f"{used} of {limit} {counted}", "the clients"
+    if largest := details.get("largest_users", {}).get(name):
+        use, host, session = largest[:3]
+        message += f"; {_user(host, session)} has {use}"
+        # Many hosts may share a limit evenly, and the largest is then no more suspect than others.
+        if host and 2 * use > used:
+            suspect = "that client" if session else "the clients there"
+    if name == "connections" and limit < details.get("connections_configured", 0):
+        setting = "the open file limit"
+    other = f"raise {setting}" if setting else "spread them over more servers"
+    level = CRITICAL if used >= limit else WARNING
+    return Result(level, message, f"check {suspect} for a leak, or {other}")
+
+
+def _user(host: str, session: int) -> str:
+    if LOCAL_SOCKET.rpartition(":")[0] == host:
+        place = "the local socket"
+    else:
+        place = f"host {host.removeprefix('::ffff:')}" if host else "an unknown host"
+    return f"session {session:#x} on {place}" if session else place
 
 
 def _limit_hits(report: Report) -> Results:

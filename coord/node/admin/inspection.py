@@ -2,7 +2,8 @@
 
 A server also fetches these reports from its peers, for clients that cannot reach every member, and
 removes what the client may not see. Peers send their full reports, but withhold the names of
-expiring credentials from servers running 0.7.0 or earlier.
+expiring credentials from servers running 0.7.0 or earlier, and the limits' largest users from
+servers running 0.10.0 or earlier.
 """
 
 from __future__ import annotations
@@ -11,10 +12,13 @@ from collections import Counter, deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from coord.health.reports import NEARLY
 from coord.model import requests as rq
 from coord.model.errors import ConnectionLostError, CoordError, LimitError
 from coord.model.histogram import Histogram
+from coord.model.limits import HTTP_WATCHES_MAX
 from coord.model.steps import advance
+from coord.node.admin.largest_users import http_watches, largest_user
 from coord.node.admin.peer_calls import CALLS_MAX, Done, PeerCalls
 from coord.node.arguments import integer_in
 from coord.node.gateway.base.connection import Phase
@@ -33,6 +37,7 @@ if TYPE_CHECKING:
         Buckets,
         Diagnostics,
         Expiring,
+        LargestUsers,
         ProcessDiagnostics,
         Usage,
     )
@@ -88,6 +93,8 @@ class Inspector:
         )
         self._baselines = deque([self._totals(refused_connections=0)], maxlen=2)
         self._measured: tuple[int, ProcessDiagnostics, Usage] | None = None
+        self._largest: LargestUsers | None = None
+        """The largest users of the limits in ``_measured``, once a report has needed them."""
 
     def take_baseline(self) -> None:
         self._baselines.append(self._totals(self._host.refused_connections()))
@@ -99,7 +106,10 @@ class Inspector:
             return self._activity(arguments)
         # A peer that runs 0.7.0 or earlier would show the names of expiring credentials to any
         # client. Such a peer does not set ``names``, so it does not get them.
-        return [it if arguments.get("names") else _without_names(it) for it in self._diagnostics()]
+        # The same holds for ``largest_users`` and a peer that runs 0.10.0 or earlier.
+        [report] = self._diagnostics()
+        report["largest_users"] = self._largest_users() if arguments.get("largest_users") else {}
+        return [report if arguments.get("names") else _without_names(report)]
 
     def call(self, conn: Connection, request: rq.Admin, done: Done) -> None:
         """Answer a client with the report of the server that the request names, by default this
@@ -122,6 +132,7 @@ class Inspector:
 
         server = NodeId(integer_in("server", request.arguments.get("server", own_id), 1, 2**32))
         arguments: dict[str, Any] = {"interval_ms": _interval_ms(request.arguments), "names": True}
+        arguments["largest_users"] = True
         if server == own_id:
             answer(self.report(request.op, arguments))
         elif self._is_linked(server):
@@ -149,6 +160,8 @@ class Inspector:
     ) -> Generator[None, None, Diagnostics | Activity]:
         if "paths" not in report:
             public: Diagnostics = {**_without_names(report), "security": None}
+            if not view.may_see_clients:
+                public["largest_users"] = {}
             return report if view.is_operator else public
         paths = [row[0] for row in report["paths"]]
         visible = yield from view.readable(paths)
@@ -167,7 +180,22 @@ class Inspector:
         if self._measured is None or now_ms - self._measured[0] >= REUSE_MS:
             info = self._host.process_info()
             self._measured = now_ms, info, self._usage() | info.get("usage", {})
+            self._largest = None
         return self._measured[1], self._measured[2]
+
+    def _largest_users(self) -> LargestUsers:
+        """Find the largest user of each limit that is near. The other limits are left out, because
+        the search can visit every session."""
+        info, usage = self.resources()
+        if self._largest is None:
+            known = info.get("largest_users", {})
+            self._largest = {
+                name: user
+                for name, (used, limit) in usage.items()
+                if used >= NEARLY * limit
+                and (user := known.get(name) or largest_user(self._context, name))
+            }
+        return self._largest
 
     def _diagnostics(self) -> list[Diagnostics]:
         context, before = self._context, self._baselines[0]
@@ -227,6 +255,7 @@ class Inspector:
             "ephemerals": [ephemerals, settings.ephemerals_per_session_max],
             "watches": [watches, settings.watches_per_connection_max],
             "watch_bytes": [context.registry.used_bytes, settings.watch_bytes_max],
+            "http_watches": [len(http_watches(context)), HTTP_WATCHES_MAX],
         }
 
     # --- coord top ------------------------------------------------------------------------------

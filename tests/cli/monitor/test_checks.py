@@ -333,3 +333,46 @@ def test_an_unconfirmed_restore_has_separate_remedies_to_abandon_and_to_confirm_
     assert give_up.index("start the other") < give_up.index("leader") < give_up.index("set-aside")
     assert "coord restore" not in give_up
     assert "--confirm" in confirm
+
+
+@pytest.mark.parametrize(
+    ("name", "more", "message", "remedy"),
+    [
+        (
+            "connections",
+            {"largest_users": {"connections": [85, "::ffff:10.0.0.5", 0]}},
+            "90 of 100 connections; host 10.0.0.5 has 85",
+            "check the clients there for a leak, or raise limits.connections_max",
+        ),
+        (
+            "connections",
+            {"largest_users": {"connections": [3, "unix", 0]}, "connections_configured": 200},
+            "90 of 100 connections; the local socket has 3",
+            "check the clients for a leak, or raise the open file limit",
+        ),
+        (
+            "watches",
+            {"largest_users": {"watches": [90, "10.0.0.5", 26]}},
+            "90 of 100 watches on one connection; session 0x1a on host 10.0.0.5 has 90",
+            "check that client for a leak, or raise limits.watches_per_connection_max",
+        ),
+        (
+            "http_watches",
+            {"largest_users": {}},
+            "90 of 100 HTTP watches",
+            "check the clients for a leak, or spread them over more servers",
+        ),
+        (
+            "sessions",
+            {},
+            "90 of 100 sessions",
+            "check the clients for a leak, or raise limits.sessions_max",
+        ),
+    ],
+    ids=["host", "open-files", "session", "hidden", "older-server"],
+)
+def test_a_limit_that_is_near_names_its_largest_user(name, more, message, remedy):
+    configured = {"connections_configured": 100}
+    [found] = examine([report(1, usage={name: [90, 100]}, **configured | more)])["limits"]
+
+    assert (found.message, found.remedy) == (message, remedy)

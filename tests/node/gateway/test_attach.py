@@ -9,6 +9,8 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
+from coord.model.limits import LOCAL_SPARE
+from coord.model.networks import LOCAL_SOCKET
 from coord.node.gateway.sessions import attach
 from tests.support.node.single import Peer, Single, create
 from tests.support.node.zookeeper import ZooPeer
@@ -226,3 +228,15 @@ def test_handshakes_that_wait_for_the_server_to_catch_up_are_processed_in_steps(
 
     assert 0 < max(steps) < len(peers) // 3
     assert {peer.reply(1).code for peer in peers} == {0 if is_reached else NotReadyError.code}
+
+
+def test_the_local_socket_has_a_few_sessions_beyond_the_limit():
+    """A leak of sessions locked out the operator."""
+    single = Single(sessions_max=1)
+    single.client()
+    operators = [single.client(LOCAL_SOCKET) for _ in range(LOCAL_SPARE)]
+
+    assert Peer(single, LOCAL_SOCKET).connect().code == LimitError.code
+    operators[0].call(rq.Close())
+    assert Peer(single, "127.0.0.1:5000").connect().code == LimitError.code
+    assert Peer(single, LOCAL_SOCKET).connect().code == 0

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import suppress
+import socket
+from contextlib import ExitStack, suppress
 
 import aiohttp
 import pytest
 
 from coord.model.acl import ALL, Acl
 from coord.model.errors import NoAuthError
+from coord.model.requests import Connect
+from coord.protocol.native.client import OPENING, ClientCodec, encode_request
 from coord_client import CreateMode, connect
 from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import HOST, four_letter_word, free_port
@@ -131,3 +134,42 @@ def test_a_server_that_waits_to_be_added_does_not_claim_that_no_user_exists(
 
     wait_until(lambda: "no data yet" in coord("status", "--hosts", second.client).stdout)
     assert "no user exists" not in coord("status", "--hosts", second.client).stdout
+
+
+def test_an_operator_finds_a_leak_of_connections_on_a_full_server(make_cluster, socket_path):
+    """The local socket was refused too, and the commands advised starting the server."""
+    cluster = make_cluster(1)
+    node, local = cluster[1], ("--hosts", f"unix:{socket_path}")
+    limits = ("connections_max", "connections_per_address_max", "sessions_max")
+    environment = {f"COORD_LIMITS_{name.upper()}": "5" for name in limits}
+    node.start(cluster.initial, environment={**environment, "COORD_LOCAL_SOCKET": str(socket_path)})
+    node.wait_ready()
+    with ExitStack() as leaked:
+
+        def leaks_one():
+            sock = leaked.enter_context(socket.create_connection(node.address, 60))
+            with suppress(ConnectionError):
+                sock.sendall(OPENING + encode_request(1, Connect(0, b"", 60_000, 0, "leak")))
+                codec = ClientCodec()
+                while data := sock.recv(4_096):
+                    if replies := codec.feed(data):
+                        if replies[0].code == 0:
+                            return True
+                        break
+            sock.close()
+            return False
+
+        for _ in range(5):
+            wait_until(leaks_one, "a session")
+
+        status = run_coord("status", "--hosts", node.client)
+        read = run_coord("get", "/", "--hosts", node.client, "--timeout", "2")
+        wait_until(
+            lambda: f"5 of 5 connections; host {HOST} has 5" in coord("doctor", *local).stdout,
+            "doctor to name the host",
+        )
+        assert coord("create", "/by-the-operator", *local).returncode == 0
+
+    assert "may have too many connections" in status.stdout
+    assert "start the servers" not in status.stdout
+    assert "may have too many connections" in read.stderr

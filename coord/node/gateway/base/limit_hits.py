@@ -15,6 +15,7 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.limits import MULTI_OPERATION_BYTES
+from coord.model.types import NO_SESSION
 
 if TYPE_CHECKING:
     from coord.model.types import SessionId
@@ -37,6 +38,14 @@ the Raft log, with a ``Refuse`` in place of the refused operation, and fails whe
 class Client(Protocol):
     session: SessionId
     address: str
+
+
+class Sessionless:
+    """Identifies, in a limit report, a client that has no gateway connection."""
+
+    def __init__(self, address: str) -> None:
+        self.session = NO_SESSION
+        self.address = address
 
 
 def check_operation_count(count: int, multi_bytes_max: int) -> None:

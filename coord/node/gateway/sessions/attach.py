@@ -36,7 +36,8 @@ from coord.model.features import (
     LIMITS_LEVEL,
     LOCK_WAITER_LEVEL,
 )
-from coord.model.limits import SECRET_BYTES, SESSION_TIMEOUT_MS
+from coord.model.limits import LOCAL_SPARE, SECRET_BYTES, SESSION_TIMEOUT_MS
+from coord.model.networks import LOCAL_SOCKET
 from coord.model.types import NO_SESSION, SessionId
 from coord.node.gateway.base import read_only
 from coord.node.gateway.base.connection import Pause, Phase
@@ -118,6 +119,8 @@ class Attachments:
         A late attach makes this server responsible for reporting that the client has gone silent
         (``Absences``)."""
         self._behind: dict[Connection, _Behind] = {}
+        self._spare: list[Connection] = []
+        """The local socket's connections that opened a session beyond ``limits.sessions_max``."""
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
         if conn.phase is not Phase.NEW:
@@ -232,7 +235,7 @@ class Attachments:
 
     def _open(self, conn: Connection, xid: int) -> None:
         most = self._settings.sessions_max
-        if self._context.sessions_used() >= most:
+        if self._context.sessions_used() >= most and not self._take_spare(conn):
             text = f"cluster limit of {most} sessions reached (limits.sessions_max)"
             error = LimitError(text).at_limit("sessions")
             self._limit_hits.refused(conn, error)
@@ -243,6 +246,23 @@ class Attachments:
         digest = sha256(secret).digest()
         command = commands.open_session(conn.timeout_ms, digest, conn.address, conn.client)
         self._submit(digest, _Pending(conn, xid, secret, command, self._now()))
+
+    def _take_spare(self, conn: Connection) -> bool:
+        """Let a client of the local socket exceed the session limit, if a spare session is free.
+
+        Raising the limit for such clients would not do. Servers that open sessions at the same time
+        can together exceed it by any number.
+        """
+        if conn.address != LOCAL_SOCKET:
+            return False
+        sessions = self._store.machine.sessions
+        self._spare = [
+            it for it in self._spare if it in self._keys or sessions.get(it.session) is not None
+        ]
+        if len(self._spare) >= LOCAL_SPARE:
+            return False
+        self._spare.append(conn)
+        return True
 
     def _submit(self, key: bytes, pending: _Pending) -> None:
         self._pending[key] = pending

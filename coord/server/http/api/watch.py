@@ -25,8 +25,9 @@ from coord.model.errors import (
     LimitError,
 )
 from coord.model.events import Change
-from coord.model.limits import REVISION_MAX
+from coord.model.limits import HTTP_WATCH_CLIENT, HTTP_WATCHES_MAX, REVISION_MAX
 from coord.node.gateway.auth.disclosure import of_subtree
+from coord.node.gateway.base.limit_hits import Sessionless
 from coord.protocol.native.client import StreamPush
 from coord.server.http.backend.local_client import SHARED_BYTES_MAX, SHARED_MAX
 from coord.server.http.backend.watch_feed import Feed
@@ -42,7 +43,6 @@ from coord.watch.registry import StreamMode
 if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller, Push
 
-WATCHES_MAX: Final = 128
 STREAM_S: Final = 3_600.0
 """A stream ends after this time, so that its client is authorized again when it resumes."""
 PACE_S: Final = 0.05
@@ -73,14 +73,17 @@ async def watch(call: Call) -> web.StreamResponse:
         # Free the slot now, because an idle stream notices a disconnect only at its next write.
         gone.end(ConnectionLostError("the client closed the connection"))
         services.feeds.discard(gone)
-    if len(services.feeds) >= WATCHES_MAX:
-        raise LimitError(f"too many HTTP watches (limit {WATCHES_MAX}); try another server")
+    if len(services.feeds) >= HTTP_WATCHES_MAX:
+        text = f"too many HTTP watches (limit {HTTP_WATCHES_MAX}); try another server"
+        error = LimitError(text).at_limit("http_watches")
+        call.node.gateway.traffic.limits.refused(Sessionless(call.asked.address), error)
+        raise error
     if wanted.resume is not None and wanted.resume[0] == call.node.history_id:
         await wait_applied(call.node, wanted.resume[1])
     feed = Feed(lambda: call.request.transport is None)
     services.feeds.add(feed)
     try:
-        async with services.callers.dedicated(call.asked, "http watch") as caller:
+        async with services.callers.dedicated(call.asked, HTTP_WATCH_CLIENT) as caller:
             caller.on_end, feed.on_congested = feed.end, caller.set_congested
             history = call.node.event_history
             first = await _establish(caller, feed, wanted, history)

@@ -266,9 +266,9 @@ FAMILIES: Final = {
     "limit_max": Family("gauge", "The value of each limit in `coord_limit_used`", ("limit",)),
     "limit_used": Family(
         "gauge",
-        "Current use of `quota` and `watch_bytes` in bytes, and of `sessions`, `connections` and"
-        " `open_files`. For `connections_per_address`, `ephemerals` and `watches`, it is that of"
-        " the client that uses the most",
+        "Current use of `quota` and `watch_bytes` in bytes, and of `sessions`, `connections`,"
+        " `http_watches` and `open_files`. For `connections_per_address`, `ephemerals` and"
+        " `watches`, it is that of the client that uses the most",
         ("limit",),
     ),
     "log_write_seconds": Family(

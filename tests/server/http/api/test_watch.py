@@ -14,7 +14,9 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
+from coord.model import requests as rq
 from coord.model.errors import LimitError, OverloadedError
+from coord.node.admin import inspection
 from coord.node.gateway.output import event_queues
 from coord.protocol.native.client import CancelledPush, StreamPush
 from coord.server.http.api import watch
@@ -253,18 +255,30 @@ async def test_a_stream_ends_after_its_maximum_duration(
 async def test_a_watch_above_the_limit_is_refused_with_429(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watch, "WATCHES_MAX", 1)
+    monkeypatch.setattr(watch, "HTTP_WATCHES_MAX", 1)
     async with watching(api, "") as stream:
         await stream.next()
         refused = await api.refused("GET", "/v1/watch/")
         assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
+    assert api.single.node.gateway.traffic.limits.counts == {"http_watches": 1}
+
+
+async def test_diagnostics_name_the_host_that_fills_the_watches(api, monkeypatch):
+    monkeypatch.setattr(inspection, "HTTP_WATCHES_MAX", 2)
+    async with watching(api, "") as first, watching(api, "") as second:
+        await first.next()
+        await second.next()
+        [report] = api.single.node.inspector.report(rq.DIAGNOSTICS, {"largest_users": True})
+
+    assert report["usage"]["http_watches"] == [2, 2]
+    assert report["largest_users"] == {"http_watches": [2, "127.0.0.1", 0]}
 
 
 async def test_the_watch_of_a_disconnected_client_does_not_count_towards_the_limit(
     api, monkeypatch
 ):
     """Otherwise it would count until the server next wrote to it, up to ten seconds later."""
-    monkeypatch.setattr(watch, "WATCHES_MAX", 1)
+    monkeypatch.setattr(watch, "HTTP_WATCHES_MAX", 1)
     await api.post("/v1/nodes/idle", {})
     async with watching(api, "idle") as stream:
         await stream.next()
