@@ -95,16 +95,19 @@ class DiskGuard:
         stalled_ms = self._log.stalled_ms
         if stalled_ms < self._stuck_ms // INQUIRY_SHARE:
             return
-        now_ms = self._clock.monotonic_ms()
-        # Judge as of the time limit, so that Raft has the verdict when that limit is reached.
-        is_needed = not self._speeds.others_can_commit(max(stalled_ms, self._stuck_ms))
-        if is_needed and self.log_is_stuck:
+        now_ms, can_commit = self._clock.monotonic_ms(), self._speeds.others_can_commit
+        # The stall is shared if the verdict would still hold at twice the time limit. Voters that
+        # are only somewhat slow do not extend the wait for a disk that hangs alone.
+        is_shared = not can_commit(max(stalled_ms, 2 * self._stuck_ms))
+        if is_shared:
             self._needed_until_ms = now_ms + self._stuck_ms
-        self._is_needed = is_needed or now_ms < self._needed_until_ms
+        # Judge as of the time limit, so that Raft has the verdict when that limit is reached.
+        limit_ms = max(stalled_ms, self._stuck_ms)
+        self._is_needed = now_ms < self._needed_until_ms or not can_commit(limit_ms)
         self._driver.raft.set_disk_needed(is_needed=self._is_needed)
-        # Ask for new tests only to confirm that this server should give way, or to notice that the
-        # others have recovered. On equally slow disks, constant tests would delay real writes.
-        if self._is_needed == self.log_is_stuck:
+        # Ask for new tests only to notice that the others have recovered, or to confirm that this
+        # server should give way. On equally slow disks, constant tests would delay real writes.
+        if self._is_needed if self.log_is_stuck else not is_shared:
             self._speeds.inquire()
         if not self._is_needed:
             self._excused_until_ms = 0

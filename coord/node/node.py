@@ -166,8 +166,9 @@ class Node:
     def _speed_parts(self, loop: Loop) -> tuple[SpeedMonitor, SpeedGuard]:
         settings, driver, spaces, clock = self.settings, self.driver, self.spaces, self.clock
         transport, silent = self._transport, SilentSessions(self.store, self._heard_ms)
+        log, housekeeping = self.log, self.housekeeping
         speeds = SpeedMonitor(
-            settings, driver, transport, self.housekeeping, spaces, clock, loop, self.is_linked
+            settings, driver, log, transport, housekeeping, spaces, clock, loop, self.is_linked
         )
         return speeds, SpeedGuard(settings, driver, speeds, spaces, silent, clock)
 

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from coord.node.core.driver import Driver
     from coord.node.core.housekeeping import Housekeeping
     from coord.node.core.space_tracker import SpaceTracker
+    from coord.node.core.watched_log import WatchedLog
     from coord.node.ports import Cancellable, Clock, Loop, Transport
     from coord.node.settings import NodeSettings
 
@@ -93,6 +94,7 @@ class SpeedMonitor:
         self,
         settings: NodeSettings,
         driver: Driver,
+        log: WatchedLog,
         transport: Transport,
         housekeeping: Housekeeping,
         spaces: SpaceTracker,
@@ -104,6 +106,7 @@ class SpeedMonitor:
         self._id = settings.raft.id
         self._is_enabled = settings.feature_level >= PINGS_LEVEL
         self._driver = driver
+        self._log = log
         self._raft = driver.raft
         self._transport = transport
         self._housekeeping = housekeeping
@@ -274,7 +277,9 @@ class SpeedMonitor:
             self._become_urgent()
             if ping.number == UNTIMED:
                 own = self._own_speeds(self._clock.monotonic_ms())
-                self._driver.post(node, Ping(UNTIMED, own.sync_ms, _listed(own), False, b""))
+                # A single voter makes no test writes, so count a real write that hangs.
+                sync_ms = max(own.sync_ms, self._log.stalled_ms)
+                self._driver.post(node, Ping(UNTIMED, sync_ms, _listed(own), False, b""))
 
     def on_pong(self, node: NodeId, pong: Pong) -> None:
         if peer := self._peers.get(node):

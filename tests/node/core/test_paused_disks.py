@@ -215,17 +215,19 @@ def test_a_leader_whose_disk_outlasts_a_shared_pause_gives_way():
     assert is_written()
 
 
-def test_a_leader_whose_disk_hangs_gives_way_to_voters_with_slow_disks():
+@pytest.mark.parametrize(("sync_ms", "within_ms"), [(300, 2_600), (1_200, 10_000)])
+def test_a_leader_whose_disk_hangs_gives_way_to_voters_with_slow_disks(sync_ms, within_ms):
     scene = Scene()
     for server in scene.servers:
-        server.sync_ms = 1_200
+        server.sync_ms = sync_ms
     scene.pass_undisturbed(8_000)
     scene.leader.pause_disk()
     is_written = scene.write(scene.followers[0])
 
-    scene.pass_ms(20_000)
+    scene.pass_ms(within_ms)
 
-    assert scene.trio.leader is not scene.leader
+    assert not scene.leader.node.raft.is_leader
+    scene.pass_ms(15_000)
     assert is_written()
 
 
