@@ -109,6 +109,7 @@ class Activity(ServerReport):
 
     reads: int
     writes: int
+    """Since 0.11.0, this includes opening, attaching and closing a session."""
     read_latency: Buckets
     write_latency: Buckets
     sampled_ms: int
@@ -116,7 +117,9 @@ class Activity(ServerReport):
     paths: list[list[Any]]
     """Rows of [path, reads, writes]."""
     clients: list[list[Any]] | None
-    """Rows of [address, session, name, reads, writes]. None if the requester may not see them."""
+    """Rows of [address, session, name, reads, writes, user, written bytes, sessions, connections],
+    one for each host, name and user. None if the requester may not see them. Before 0.11.0, a row
+    was one connection, and had the first five fields."""
     is_filtered: NotRequired[bool]
     """Whether ``paths`` is limited to what the requester may read. The server that replies to the
     client adds this key, so reports between servers lack it."""

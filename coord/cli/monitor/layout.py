@@ -2,45 +2,46 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from rich.cells import cell_len
 
 from coord.cli.common import output
 from coord.cli.common.output import Cell
-from coord.cli.monitor.rates import HISTOGRAMS, Frame
+from coord.cli.monitor.rates import HISTOGRAMS, Frame, first_clients
 from coord.model.text import printable
 
 HEADING: Final = "reverse"
 PLAIN_ROWS: Final = 10
 _SERVER: Final = "{:>3} {}{:>9} {:>6}{:>6}{:>6}{:>6} {:>7}{:>7}{:>8}"
 _RATES: Final = "{:>8}{:>9}  "
+_LOAD: Final = "{:>8}{:>9}{:>8}{:>9}{:>6}  "
+_CUT_MIN: Final = 4
+"""A column of text is not cut below this width."""
 
 
-def lines_of(frame: Frame, size: tuple[int, int] | None = None) -> list[Cell]:
-    """Lay out ``frame`` for a screen of ``size``, in (columns, rows)."""
+def lines_of(frame: Frame, columns: int | None = None, rows: int | None = None) -> list[Cell]:
+    """Lay out ``frame`` for a screen of this size. None means that there is no limit."""
     lines = [*_summary(frame), *_servers(frame)]
-    paths = [_rates(it) + _path(it["path"], size) for it in frame["paths"] or ()]
-    clients = [_rates(it) + _client(it) for it in frame["clients"] or ()]
+    paths, clients = frame["paths"] or [], frame["clients"] or []
     path_rows = client_rows = PLAIN_ROWS
-    if size is not None:
-        room = max(2, size[1] - len(lines) - 4)
+    if rows is not None:
+        room = max(2, rows - len(lines) - 4)
         client_rows = max(1, min(len(clients), max(room // 2, room - max(1, len(paths)))))
         path_rows = room - client_rows
-    title = "path (only those that you may read)" if frame["paths_filtered"] else "path"
     is_unknown = frame["paths"] is None
     no_paths = "not reported by any server" if is_unknown else "no requests"
     no_clients = no_paths
     if frame["clients"] is None and not is_unknown:
         no_clients = "hidden: your roles do not include admin access to /"
-    for heading, rows, instead in (
-        (title, paths[:path_rows], no_paths),
-        (f"{'server':<8}{'session':<12}{'client':<22} name", clients[:client_rows], no_clients),
+    for (heading, *body), instead in (
+        (_paths(paths[:path_rows], frame["paths_filtered"], columns), no_paths),
+        (_clients(first_clients(clients, client_rows), columns), no_clients),
     ):
-        lines += [Cell(""), Cell(_RATES.format("reads/s", "writes/s") + heading, HEADING)]
-        lines += map(Cell, rows or [_RATES.format("", "") + instead])
-    lines = [Cell(printable(line.text).rstrip(), line.colour) for line in lines]
-    return lines if size is None else lines[: size[1]]
+        lines += [Cell(""), Cell(heading, HEADING)]
+        lines += map(Cell, body or [_RATES.format("", "") + instead])
+    return [Cell(printable(line.text).rstrip(), line.colour) for line in lines[:rows]]
 
 
 def _summary(frame: Frame) -> list[Cell]:
@@ -93,21 +94,78 @@ def _count(value: float | None) -> str:
     return f"{value:.1f}" if 0 < value < 1 else f"{value:.0f}"
 
 
-def _rates(row: Frame) -> str:
-    return _RATES.format(_count(row["reads_per_s"]), _count(row["writes_per_s"]))
+def _bytes(value: float | None) -> str:
+    for power, unit in (30, "G"), (20, "M"), (10, "K"):
+        if value is not None and value >= 2**power:
+            return f"{value / 2**power:.1f}{unit}"
+    return _count(value)
 
 
-def _client(row: Frame) -> str:
-    return f"{row['server']:<8}{row['session'] or '-':<11} {row['address']:<22} {row['name']}"
+def _paths(paths: Sequence[Frame], is_filtered: bool, columns: int | None) -> list[str]:
+    """Return the heading and a line for each path."""
+    title = "path (only those that you may read)" if is_filtered else "path"
+    lines = [_RATES.format("reads/s", "writes/s") + title]
+    for row in paths:
+        rates = _RATES.format(_count(row["reads_per_s"]), _count(row["writes_per_s"]))
+        path = printable(row["path"])
+        lines.append(rates + (path if columns is None else _cut(path, columns - len(rates))))
+    return lines
 
 
-def _path(path: str, size: tuple[int, int] | None) -> str:
-    """Escape ``path``. If it is too long, cut out its middle, which is the least distinctive."""
-    path = printable(path)
-    room = 0 if size is None else size[0] - len(_RATES.format("", ""))
-    if room < 3 or cell_len(path) <= room:
-        return path
+def _clients(clients: Sequence[Frame], columns: int | None) -> list[str]:
+    """Return the heading and a line for each client. If the screen is too narrow, first the server
+    and session are left out, then the ports, and then the widest texts are cut."""
+    loads = [_LOAD.format("reads/s", "writes/s", "bytes/s", "sessions", "conns")]
+    loads += map(_load, clients)
+    room = None if columns is None else columns - max(map(len, loads))
+    full = [("client", "user", "name", "server", "session"), *map(_names, clients)]
+    short = [row[:3] for row in full]
+    hosts = ["client", *(printable(it["host"]) for it in clients)]
+    shortest = [(host, *row[1:]) for host, row in zip(hosts, short, strict=True)]
+    for table in full, short, shortest:
+        widths = [max(map(cell_len, column)) for column in zip(*table, strict=True)]
+        excess = 0 if room is None else sum(widths) + 2 * (len(widths) - 1) - room
+        if excess <= 0:
+            break
+    for _ in range(excess):
+        # The host is cut last, because a part of an address identifies nothing.
+        widest = max((1, 2), key=widths.__getitem__)
+        at = widest if widths[widest] > 2 * _CUT_MIN else widths.index(max(widths))
+        widths[at] = max(_CUT_MIN, widths[at] - 1)
+    return [
+        load + "  ".join(map(_fitted, row, widths)) for load, row in zip(loads, table, strict=True)
+    ]
+
+
+def _load(client: Frame) -> str:
+    return _LOAD.format(
+        _count(client["reads_per_s"]),
+        _count(client["writes_per_s"]),
+        _bytes(client["written_bytes_per_s"]),
+        _count(client["sessions"]),
+        _count(client["connections"]),
+    )
+
+
+def _names(client: Frame) -> tuple[str, ...]:
+    """The escaped texts that identify a client. Only a single connection has a port, server and
+    session to show."""
+    is_single = max(client["sessions"], client["connections"] or 0) <= 1
+    where = (client["server"], client["session"]) if is_single else ("", "")
+    texts = client["address" if is_single else "host"], client["user"], client["name"], *where
+    return tuple(printable(str(text or "-")) for text in texts)
+
+
+def _fitted(text: str, width: int) -> str:
+    text = _cut(text, width)
+    return text + " " * (width - cell_len(text))
+
+
+def _cut(text: str, room: int) -> str:
+    """If ``text`` is too long, cut out its middle, which is the least distinctive."""
+    if room < 3 or cell_len(text) <= room:
+        return text
     keep = (room - 1) // 2
-    while cell_len(short := f"{path[:keep]}…{path[-keep:]}") > room and keep > 1:
+    while cell_len(short := f"{text[:keep]}…{text[-keep:]}") > room and keep > 1:
         keep -= 1
     return short

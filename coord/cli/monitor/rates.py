@@ -9,6 +9,7 @@ from typing import Any, Final, Literal
 from coord.cli.cluster.reports import Report
 from coord.cli.common.output import session_name
 from coord.cli.monitor import checks
+from coord.health.ranking import shortened
 from coord.model.histogram import quantile
 
 ROWS_MAX: Final = 50
@@ -43,8 +44,8 @@ def frame_of(before: Sequence[Report], now: Sequence[Report], wall_ms: int) -> F
     }
 
 
-def _combined(servers: Sequence[Frame], key: str, combine: Any) -> float | None:
-    known = [server[key] for server in servers if server[key] is not None]
+def _combined(rows: Sequence[Frame], key: str, combine: Any) -> float | None:
+    known = [row[key] for row in rows if row[key] is not None]
     return round(combine(known), 1) if known else None
 
 
@@ -88,37 +89,70 @@ def _has_restarted(before: Report, now: Report) -> bool:
     return now.view.uptime_ms <= max(before.view.uptime_ms, between_ms)
 
 
-def _rates(report: Report, reads: int, writes: int) -> tuple[float, float]:
-    seconds = max(1, report.activity["sampled_ms"]) / 1_000
-    return reads / seconds, writes / seconds
+def _per_s(report: Report, count: int) -> float:
+    return count * 1_000 / max(1, report.activity["sampled_ms"])
 
 
-def _ranked(rows: list[tuple[Frame, Sequence[float]]]) -> list[Frame]:
-    rows.sort(key=lambda row: -sum(row[1]))
-    return [
-        {**names, "reads_per_s": round(reads, 1), "writes_per_s": round(writes, 1)}
-        for names, (reads, writes) in rows[:ROWS_MAX]
-    ]
+def _requests(row: Frame) -> float:
+    return float(row["reads_per_s"] + row["writes_per_s"])
 
 
 def _paths(reports: Sequence[Report]) -> list[Frame]:
     totals: dict[str, list[float]] = defaultdict(lambda: [0, 0])
     for report in reports:
         for path, reads, writes, *_ in report.activity["paths"]:
-            for kind, rate in enumerate(_rates(report, reads, writes)):
-                totals[path][kind] += rate
-    return _ranked([({"path": path}, rates) for path, rates in totals.items()])
+            totals[path][0] += _per_s(report, reads)
+            totals[path][1] += _per_s(report, writes)
+    return [
+        {"path": path, "reads_per_s": round(reads, 1), "writes_per_s": round(writes, 1)}
+        for path, (reads, writes) in sorted(totals.items(), key=lambda it: -sum(it[1]))[:ROWS_MAX]
+    ]
 
 
 def _clients(reports: Sequence[Report]) -> list[Frame] | None:
+    """Add up the servers' rows by host, client name and user. A client without requests is listed
+    only if it has several connections, which may be a leak."""
     shown = [(it, rows) for it in reports if (rows := it.activity["clients"]) is not None]
     if not shown:
         return None
-    return _ranked([
-        (
-            {"address": address, "session": session_name(session), "name": name, "server": it.id},
-            _rates(it, reads, writes),
-        )
-        for it, rows in shown
-        for address, session, name, reads, writes, *_ in rows
-    ])  # fmt: skip
+    parts: dict[tuple[str, str, str], list[Frame]] = defaultdict(list)
+    for report, rows in shown:
+        for row in rows:
+            part = _client_on(report, row)
+            parts[part["host"], part["name"], part["user"] or ""].append(part)
+    clients = [_client(each) for each in parts.values()]
+    clients = [it for it in clients if _requests(it) or (it["connections"] or 0) > 1]
+    clients.sort(key=lambda it: (-_requests(it), -(it["connections"] or 0)))
+    return first_clients(clients, ROWS_MAX)
+
+
+def first_clients(clients: Sequence[Frame], count: int) -> list[Frame]:
+    """Return the ``count`` busiest clients, but keep those with the most bytes, connections and
+    writes among them."""
+    keys = "written_bytes_per_s", "connections", "writes_per_s"
+    return shortened(clients, count, lambda client: [client[key] or 0 for key in keys])
+
+
+def _client_on(report: Report, row: Sequence[Any]) -> Frame:
+    address, session, name, reads, writes, *rest = row
+    # A server before 0.11.0 sends a row for each connection, without these fields.
+    user, written, sessions, connections, *_ = rest or (None, None, 1 if session else 0, None)
+    return {
+        "address": address,
+        "session": session_name(session),
+        "name": name,
+        "server": report.id,
+        "reads_per_s": _per_s(report, reads),
+        "writes_per_s": _per_s(report, writes),
+        "host": address.rpartition(":")[0],
+        "user": user,
+        "written_bytes_per_s": None if written is None else _per_s(report, written),
+        "sessions": sessions,
+        "connections": connections,
+    }
+
+
+def _client(parts: Sequence[Frame]) -> Frame:
+    """Add up one client's rows. The address, session and server are those of the busiest row."""
+    keys = "reads_per_s", "writes_per_s", "written_bytes_per_s", "sessions", "connections"
+    return max(parts, key=_requests) | {key: _combined(parts, key, sum) for key in keys}

@@ -62,7 +62,7 @@ class Screen:
         columns, rows = self._console.size
         lines = [Cell("measuring…")]
         if self._frame is not None:
-            lines = lines_of(self._frame, (columns, rows))
+            lines = lines_of(self._frame, columns, rows)
         texts = [
             Text(
                 line.text.ljust(columns) if line.colour == HEADING else line.text,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shutil
 import sys
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -42,8 +43,13 @@ def top_command(target: Target, interval_s: float, count: int | None) -> None:
 
     On a terminal the view fills the screen; press q to quit. With --count or --json, or in a pipe,
     updates are printed one after another. Rates of paths and clients are estimated from a sample.
-    Except in the list of paths, a transaction counts as one write. Latencies are measured inside
-    the server, and rounded to the bound of a histogram bucket.
+    Except in the list of paths, a transaction counts as one write, and so does opening, resuming
+    or closing a session. Latencies are measured inside the server, and rounded to the bound of a
+    histogram bucket.
+
+    A client is all the connections that share a host, client name and user. Only operators see the
+    user. With --json, a client's address, session and server are those of one of its connections,
+    the busiest on the server that it uses most.
 
     Exits with 69 if no server answers at the start.
     """
@@ -68,7 +74,8 @@ async def _run(target: Target, interval_s: float, count: int | None) -> None:
             if target.as_json:
                 output.json_line(frame)
             else:
-                click.echo("".join(f"{line.text}\n" for line in layout.lines_of(frame)))
+                columns = shutil.get_terminal_size().columns if is_terminal else None
+                click.echo("".join(f"{line.text}\n" for line in layout.lines_of(frame, columns)))
 
 
 async def _frames(

@@ -2,7 +2,8 @@
 
 A server also fetches these reports from its peers, for clients that cannot reach every member, and
 removes what the client may not see. Peers send their full reports, but withhold the names of
-expiring credentials from servers running 0.7.0 or earlier.
+expiring credentials from servers running 0.7.0 or earlier, and the clients' users from servers
+running 0.10.0 or earlier.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from coord.model import requests as rq
 from coord.model.errors import ConnectionLostError, CoordError, LimitError
 from coord.model.histogram import Histogram
+from coord.model.operations import SEQUENCED
 from coord.model.steps import advance
 from coord.node.admin.peer_calls import CALLS_MAX, Done, PeerCalls
 from coord.node.arguments import integer_in
+from coord.node.gateway.base.client_totals import without_users
 from coord.node.gateway.base.connection import Phase
 from coord.node.gateway.base.in_use import most_urgent
 from coord.node.gateway.base.sampler import READS, WRITES, Sampler
@@ -74,7 +77,9 @@ class Inspector:
         jitter: Callable[[int], int],
         host: Host,
     ) -> None:
-        self.sampler = Sampler(context.traffic, context.clock, jitter)
+        self.sampler = Sampler(
+            context.traffic, context.connections, context.attached, context.clock, jitter
+        )
         self._host = host
         self._context = context
         self._views = views
@@ -121,7 +126,11 @@ class Inspector:
             self._context.scheduler.add(self._finish(conn, steps), describe_job)
 
         server = NodeId(integer_in("server", request.arguments.get("server", own_id), 1, 2**32))
-        arguments: dict[str, Any] = {"interval_ms": _interval_ms(request.arguments), "names": True}
+        arguments: dict[str, Any] = {
+            "interval_ms": _interval_ms(request.arguments),
+            "names": True,
+            "users": True,
+        }
         if server == own_id:
             answer(self.report(request.op, arguments))
         elif self._is_linked(server):
@@ -152,10 +161,11 @@ class Inspector:
             return report if view.is_operator else public
         paths = [row[0] for row in report["paths"]]
         visible = yield from view.readable(paths)
+        clients = report["clients"] if view.may_see_clients else None
         filtered: Activity = {
             **report,
             "paths": [row for row in report["paths"] if row[0] in visible],
-            "clients": report["clients"] if view.may_see_clients else None,
+            "clients": clients if view.is_operator or not clients else without_users(clients),
             "is_filtered": not view.is_operator,
         }
         return filtered
@@ -235,18 +245,21 @@ class Inspector:
         context = self._context
         busiest = self.sampler.report(_interval_ms(arguments))
         asked, lag = context.traffic.asked, context.scheduler.lag_s
+        clients = [list(row) for row in busiest.clients]
         return [
             {
                 "status": self._status(),
                 "reads": sum(asked.get(kind, 0) for kind in READS),
-                "writes": sum(asked.get(kind, 0) for kind in WRITES),
+                "writes": sum(asked.get(kind, 0) for kind in SEQUENCED)
+                + context.traffic.handshakes,
                 "read_latency": self._latency(READS),
                 "write_latency": self._latency(WRITES),
                 "log_writes": _in_ms(self._log_writes, self._log_writes.counts),
                 "loop_lag": _in_ms(lag, lag.counts),
                 "sampled_ms": busiest.span_ms,
                 "paths": [[path, *counts] for path, counts in busiest.paths.items()],
-                "clients": [[*client, *counts] for client, counts in busiest.clients.items()],
+                # An older peer does not set ``users``, and would show them to any client.
+                "clients": clients if arguments.get("users") else without_users(clients),
             }
         ]
 

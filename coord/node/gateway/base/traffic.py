@@ -34,6 +34,14 @@ is its sequence number, and ``acked`` is the number up to which the client has r
 of its writes."""
 
 
+class Handshake:
+    """Stands for a proposed handshake in the sample of requests. The ``Connect`` request is not
+    counted, because a handshake that is refused writes nothing to the log."""
+
+
+_HANDSHAKE: Final[Items] = ((0, Handshake(), 0, 0),)
+
+
 class Latencies:
     """Latency statistics of the timed requests, in whole milliseconds."""
 
@@ -118,6 +126,8 @@ class NodeTraffic:
         self.asked: dict[type, int] = defaultdict(int)
         """The number of requests by type. A malformed request counts under the type that the codec
         decoded it to, such as an error class or ``HangUp``."""
+        self.handshakes = 0
+        """The number of log entries that were proposed to open or attach a session."""
         self.by_kind: dict[type, Histogram] = {}
         """The latencies of the timed requests by type. They are never reset."""
         self.slow: dict[type, int] = defaultdict(int)
@@ -127,6 +137,10 @@ class NodeTraffic:
         self.sample: Callable[[Any, Items], None] | None = None
         """A callback that is given a connection and its requests as they arrive. It is None
         unless a client such as ``coord top`` has recently asked for an activity report."""
+        self._weigh: Callable[[Any, int], None] | None = None
+        """A callback that is given the connection and size of the first write after
+        ``_skipped_bytes``. It is set while ``sample`` is."""
+        self._skipped_bytes = 0
         self._clock = clock
         self._received = 0
         self._sent = 0
@@ -134,11 +148,29 @@ class NodeTraffic:
     def opened(self, traffic: Traffic) -> None:
         traffic.opened_wall_ms = self._clock.wall_ms()
 
-    def start_sampling(self, sample: Callable[[Any, Items], None]) -> None:
-        self.sample = sample
+    def start_sampling(
+        self, sample: Callable[[Any, Items], None], weigh: Callable[[Any, int], None]
+    ) -> None:
+        self.sample, self._weigh = sample, weigh
 
     def stop_sampling(self) -> None:
-        self.sample = None
+        self.sample = self._weigh = None
+
+    def skip_bytes(self, count: int) -> None:
+        self._skipped_bytes = count
+
+    def proposed(self, conn: Counted, size: int) -> None:
+        """Count a command of ``size`` bytes that a connection adds to the log."""
+        if self._weigh is not None:
+            self._skipped_bytes -= size
+            if self._skipped_bytes < 0:
+                self._weigh(conn, size)
+
+    def proposed_handshake(self, conn: Counted, size: int) -> None:
+        self.handshakes += 1
+        if self.sample is not None:
+            self.sample(conn, _HANDSHAKE)
+        self.proposed(conn, size)
 
     def received(self, conn: Counted, items: Items, tick_ms: int) -> None:
         traffic = conn.traffic

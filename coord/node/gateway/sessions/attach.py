@@ -247,6 +247,7 @@ class Attachments:
     def _submit(self, key: bytes, pending: _Pending) -> None:
         self._pending[key] = pending
         self._keys[pending.conn] = key
+        self._context.traffic.proposed_handshake(pending.conn, len(pending.command))
         self._forwarder.forward(pending.command)
 
     def _take(self, key: bytes) -> _Pending:

@@ -51,6 +51,7 @@ class Writer:
         self._replies = context.replies
         self._jobs = context.jobs
         self._attached = context.attached
+        self._traffic = context.traffic
         self._limit_hits = context.traffic.limits
         self._role_refusals = context.traffic.role_refusals
         self._window = window
@@ -145,6 +146,7 @@ class Writer:
     def _launch(self, conn: Connection, xid: int, seq: int, payload: bytes, cost: int) -> None:
         conn.launch(seq, xid, payload, cost)
         self._window.enter(len(payload), cost)
+        self._traffic.proposed(conn, len(payload))
         self._parts.send(conn, seq, payload)
 
     def _without_quorum(self, conn: Connection, xid: int, request: Any) -> None:
