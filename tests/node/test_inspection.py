@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import gc
+
 import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
 from coord.model.features import FEATURE_LEVEL
+from coord.model.networks import LOCAL_SOCKET
 from coord.node.admin.peer_calls import CALL_MS_MAX
 from coord.node.gateway.base import sampler
+from coord.node.gateway.base.client_totals import Row
+from coord.node.gateway.base.connection import Connection
 from coord.node.no_host import NoHost
 from coord.node.peers.messages import AdminAnswer
-from tests.support.node.accounts import change, logged_in
+from tests.support.node.accounts import auth, change, logged_in
 from tests.support.node.single import Peer, Single, create, get, put
 from tests.support.node.trio import Trio
 
@@ -43,8 +48,8 @@ def test_requests_are_sampled_only_while_activity_reports_are_requested():
 
     report = _report(watcher)
     assert _paths(report) == {"/before": (1, 1), "/a": (0, 1)}
-    assert [(row[0], *row[3:]) for row in report["clients"]] == [("198.51.100.7:4000", 1, 2)]
-    assert (report["reads"], report["writes"], report["sampled_ms"]) == (1, 3, 500)
+    assert [(row[0], *row[3:5]) for row in report["clients"]] == [("198.51.100.7:4000", 1, 2)]
+    assert (report["reads"], report["writes"], report["sampled_ms"]) == (1, 4, 500)
     single.pass_ms(sampler.LINGER_MS + 2_000)
     assert single.node.gateway.traffic.sample is None
 
@@ -70,6 +75,146 @@ def test_heavy_load_is_estimated_from_few_samples():
     assert reads * 1_000 / report["sampled_ms"] == pytest.approx(75_000, rel=0.1)
     assert len(report["paths"]) == sampler.ROWS_MAX
     assert len(single.node.inspector.sampler._samples) <= sampler.SAMPLES_KEPT
+
+
+def _clients(watcher, **arguments):
+    """The rows of the clients by host."""
+    rows = [Row(*row) for row in _report(watcher, **arguments)["clients"]]
+    by_host = {row.address.rpartition(":")[0]: row for row in rows}
+    assert len(by_host) == len(rows)
+    return by_host
+
+
+def _call_once(single, address):
+    """Open a session, read, and close the session and the connection."""
+    client = single.client(address)
+    client.call(get("/"))
+    client.call(rq.Close())
+    single.node.gateway.lost(client.conn)
+
+
+def _flood(single, client, count):
+    """Show the sampler ``count`` reads, without the cost of serving them."""
+    single.node.gateway.traffic.sample(client.conn, [(0, get("/hot"), 0, 0)] * count)
+
+
+def test_a_client_for_each_call_is_one_row_whose_opens_and_closes_are_writes():
+    """Each session made one call, so coord top showed no writes and blamed other clients."""
+    single = Single()
+    service, watcher = single.client("10.0.0.1:1"), Peer(single, LOCAL)
+    before = _report(watcher)
+    for port in range(20):
+        _call_once(single, f"10.0.0.2:{port}")
+    for _ in range(5):
+        service.call(get("/"))
+    single.pass_ms(500)
+
+    clients = _clients(watcher)
+
+    assert list(clients) == ["10.0.0.2", "10.0.0.1"]
+    row = clients["10.0.0.2"]
+    assert (row.reads, row.writes, row.sessions, row.connections) == (20, 40, 20, 0)
+    assert _report(watcher)["writes"] - before["writes"] == 40
+
+
+def test_short_sessions_are_estimated_under_load():
+    """The sample then holds only some of the sessions."""
+    single = Single()
+    reader, watcher = single.client("10.0.0.1:1"), Peer(single, LOCAL)
+    _report(watcher, interval_ms=3_000)
+    for port in range(300):
+        _flood(single, reader, 10)
+        _call_once(single, f"10.0.0.2:{port}")
+        single.pass_ms(10)
+
+    row = _clients(watcher, interval_ms=3_000)["10.0.0.2"]
+
+    assert (row.sessions, row.writes) == pytest.approx((300, 600), rel=0.25)
+
+
+def test_a_refused_handshake_is_not_a_write():
+    single = Single(feature_level=FEATURE_LEVEL, auth_required=True)
+    watcher = Peer(single, LOCAL_SOCKET)
+    _report(watcher)
+    assert Peer(single).connect().code == NoAuthError.code
+    single.pass_ms(200)
+
+    report = _report(watcher)
+
+    assert (report["writes"], report["clients"]) == (0, [])
+
+
+def test_a_large_writer_and_a_leak_are_reported_among_many_busy_clients():
+    """Neither sends enough requests to be in the sample of requests."""
+    single = Single()
+    readers = [single.client(f"10.0.1.{n}:1") for n in range(2 * sampler.ROWS_MAX)]
+    writer, watcher = single.client("10.0.0.1:1"), Peer(single, LOCAL)
+    for port in range(5):
+        single.client(f"10.0.0.2:{port}")
+        Peer(single, f"10.0.0.3:{port}")
+    writer.call(create("/large"))
+    _report(watcher, interval_ms=2_000)
+    for _ in range(6):
+        for reader in readers:
+            _flood(single, reader, 300)
+        writer.call(put("/large", bytes(900_000)))
+        single.pass_ms(300)
+
+    clients = _clients(watcher, interval_ms=2_000)
+
+    assert len(clients) == sampler.ROWS_MAX
+    assert clients["10.0.0.1"].written_bytes == pytest.approx(6 * 900_000, rel=0.01)
+    assert clients["10.0.0.1"].writes >= 6
+    assert (clients["10.0.0.2"].sessions, clients["10.0.0.2"].connections) == (5, 5)
+    assert (clients["10.0.0.3"].sessions, clients["10.0.0.3"].connections) == (0, 5)
+
+
+def test_the_bytes_of_many_small_writes_are_estimated():
+    single = Single()
+    writer, watcher = single.client("10.0.0.1:1"), Peer(single, LOCAL)
+    _report(watcher, interval_ms=3_000)
+    for _ in range(300):
+        for _ in range(100):
+            single.node.gateway.traffic.proposed(writer.conn, 200)
+        single.pass_ms(10)
+
+    row = _clients(watcher, interval_ms=3_000)["10.0.0.1"]
+
+    assert row.written_bytes == pytest.approx(300 * 100 * 200, rel=0.15)
+
+
+def test_a_login_after_the_handshake_names_the_user_to_operators_only():
+    """A ZooKeeper client logs in after its handshake, which must not become a row of its own."""
+    single = Single(feature_level=FEATURE_LEVEL)
+    operator = Peer(single, LOCAL)
+    change(operator, "add_user", name="ann", password="secret-of-ann")
+    _report(operator, interval_ms=5_000)
+    client = single.client("10.0.0.1:1")
+    assert client.call(auth(b"ann:secret-of-ann")).code == 0
+    client.call(rq.Close())
+    single.node.gateway.lost(client.conn)
+    single.pass_ms(3_000)
+
+    row = _clients(operator, interval_ms=5_000)["10.0.0.1"]
+
+    assert (row.user, row.writes, row.sessions) == ("ann", 2, 1)
+    assert _clients(Peer(single), interval_ms=5_000)["10.0.0.1"].user is None
+    # This is how a server of version 0.10.0 asks. It would pass the user on to any client.
+    (for_old_peer,) = single.node.inspector.report(rq.ACTIVITY, {"interval_ms": 5_000})
+    assert [Row(*row).user for row in for_old_peer["clients"]] == [None]
+
+
+@pytest.mark.slow
+def test_samples_do_not_keep_closed_connections_in_memory():
+    single = Single()
+    _report(Peer(single, LOCAL))
+    _call_once(single, "10.0.0.77:1")
+    single.pass_ms(3_000)
+
+    gc.collect()
+
+    kept = [it.address for it in gc.get_objects() if type(it) is Connection]
+    assert "10.0.0.77:1" not in kept
 
 
 def test_paths_and_clients_are_filtered_by_access():

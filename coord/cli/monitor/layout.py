@@ -17,8 +17,9 @@ PLAIN_ROWS: Final = 10
 _SERVER: Final = "{:>3} {}{:>9} {:>6}{:>6}{:>6}{:>6} {:>7}{:>7}{:>8}"
 _RATES: Final = "{:>8}{:>9}  "
 _LOAD: Final = "{:>8}{:>9}{:>8}{:>9}{:>6}  "
-_CUT_MIN: Final = 4
-"""A column of text is not cut below this width."""
+_NAME_ROOM: Final = 20
+"""A user or client name gets this many columns before anything is left out to make room for it."""
+_NAME_MIN: Final = 5
 
 
 def lines_of(frame: Frame, columns: int | None = None, rows: int | None = None) -> list[Cell]:
@@ -114,7 +115,8 @@ def _paths(paths: Sequence[Frame], is_filtered: bool, columns: int | None) -> li
 
 def _clients(clients: Sequence[Frame], columns: int | None) -> list[str]:
     """Return the heading and a line for each client. If the screen is too narrow, first the server
-    and session are left out, then the ports, and then the widest texts are cut."""
+    and session are left out, and then the ports. The host is never cut, because a part of an
+    address identifies nothing."""
     loads = [_LOAD.format("reads/s", "writes/s", "bytes/s", "sessions", "conns")]
     loads += map(_load, clients)
     room = None if columns is None else columns - max(map(len, loads))
@@ -125,13 +127,11 @@ def _clients(clients: Sequence[Frame], columns: int | None) -> list[str]:
     for table in full, short, shortest:
         widths = [max(map(cell_len, column)) for column in zip(*table, strict=True)]
         excess = 0 if room is None else sum(widths) + 2 * (len(widths) - 1) - room
-        if excess <= 0:
+        if excess <= sum(max(0, width - _NAME_ROOM) for width in widths[1:3]):
             break
     for _ in range(excess):
-        # The host is cut last, because a part of an address identifies nothing.
         widest = max((1, 2), key=widths.__getitem__)
-        at = widest if widths[widest] > 2 * _CUT_MIN else widths.index(max(widths))
-        widths[at] = max(_CUT_MIN, widths[at] - 1)
+        widths[widest] = max(_NAME_MIN, widths[widest] - 1)
     return [
         load + "  ".join(map(_fitted, row, widths)) for load, row in zip(loads, table, strict=True)
     ]

@@ -13,6 +13,9 @@ from coord.health.ranking import shortened
 from coord.model.histogram import quantile
 
 ROWS_MAX: Final = 50
+SESSIONLESS_MIN: Final = 10
+"""Fewer idle connections without a session are not listed. ``coord top`` itself has one for each
+server."""
 _HistogramKey = Literal["read_latency", "write_latency", "log_writes", "loop_lag"]
 HISTOGRAMS: Final[dict[str, _HistogramKey]] = {
     "read": "read_latency", "write": "write_latency", "disk": "log_writes", "loop": "loop_lag"
@@ -111,7 +114,7 @@ def _paths(reports: Sequence[Report]) -> list[Frame]:
 
 def _clients(reports: Sequence[Report]) -> list[Frame] | None:
     """Add up the servers' rows by host, client name and user. A client without requests is listed
-    only if it has several connections, which may be a leak."""
+    only if it has several connections, because that may be a leak."""
     shown = [(it, rows) for it in reports if (rows := it.activity["clients"]) is not None]
     if not shown:
         return None
@@ -121,9 +124,13 @@ def _clients(reports: Sequence[Report]) -> list[Frame] | None:
             part = _client_on(report, row)
             parts[part["host"], part["name"], part["user"] or ""].append(part)
     clients = [_client(each) for each in parts.values()]
-    clients = [it for it in clients if _requests(it) or (it["connections"] or 0) > 1]
+    clients = [it for it in clients if _requests(it) or _may_be_leak(it)]
     clients.sort(key=lambda it: (-_requests(it), -(it["connections"] or 0)))
     return first_clients(clients, ROWS_MAX)
+
+
+def _may_be_leak(client: Frame) -> bool:
+    return bool(client["sessions"] > 1 or (client["connections"] or 0) >= SESSIONLESS_MIN)
 
 
 def first_clients(clients: Sequence[Frame], count: int) -> list[Frame]:
