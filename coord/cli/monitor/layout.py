@@ -17,6 +17,8 @@ PLAIN_ROWS: Final = 10
 _SERVER: Final = "{:>3} {}{:>9} {:>6}{:>6}{:>6}{:>6} {:>7}{:>7}{:>8}"
 _RATES: Final = "{:>8}{:>9}  "
 _LOAD: Final = "{:>8}{:>9}{:>8}{:>9}{:>6}  "
+_NAMES: Final = (1, 2)
+"""The positions of the user and the client name, which are the texts that may be cut."""
 _NAME_ROOM: Final = 20
 """A user or client name gets this many columns before anything is left out to make room for it."""
 _NAME_MIN: Final = 5
@@ -124,17 +126,27 @@ def _clients(clients: Sequence[Frame], columns: int | None) -> list[str]:
     short = [row[:3] for row in full]
     hosts = ["client", *(printable(it["host"]) for it in clients)]
     shortest = [(host, *row[1:]) for host, row in zip(hosts, short, strict=True)]
-    for table in full, short, shortest:
-        widths = [max(map(cell_len, column)) for column in zip(*table, strict=True)]
-        excess = 0 if room is None else sum(widths) + 2 * (len(widths) - 1) - room
-        if excess <= sum(max(0, width - _NAME_ROOM) for width in widths[1:3]):
-            break
-    for _ in range(excess):
-        widest = max((1, 2), key=widths.__getitem__)
+    table = next((it for it in (full, short) if _fits(it, room)), shortest)
+    widths = _widths(table)
+    for _ in range(0 if room is None else _span(widths) - room):
+        widest = max(_NAMES, key=widths.__getitem__)
         widths[widest] = max(_NAME_MIN, widths[widest] - 1)
     return [
         load + "  ".join(map(_fitted, row, widths)) for load, row in zip(loads, table, strict=True)
     ]
+
+
+def _widths(table: Sequence[Sequence[str]]) -> list[int]:
+    return [max(map(cell_len, column)) for column in zip(*table, strict=True)]
+
+
+def _span(widths: Sequence[int]) -> int:
+    return sum(widths) + 2 * (len(widths) - 1)
+
+
+def _fits(table: Sequence[Sequence[str]], room: int | None) -> bool:
+    widths = [min(it, _NAME_ROOM) if at in _NAMES else it for at, it in enumerate(_widths(table))]
+    return room is None or _span(widths) <= room
 
 
 def _load(client: Frame) -> str:

@@ -196,7 +196,8 @@ class Sampler:
     ) -> None:
         source = self._sources.get(conn)
         if source is None:
-            source = self._sources[conn] = self._earlier_sources.pop(conn, None) or Source(conn)
+            earlier = self._earlier_sources.pop(conn, None)
+            source = self._sources[conn] = earlier or Source(conn)
         now_ms = self._clock.monotonic_ms()
         self._samples.append(_Sample(now_ms, measure, source, weight, path, operations))
 
