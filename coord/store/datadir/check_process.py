@@ -35,9 +35,7 @@ _PATIENCE_S: Final = 60
 _PATIENCE_S_PER_MIB: Final = 1
 _PATIENCE: Final = "COORD_CHECK_PROCESSOR_S"
 """The environment variable that passes the CPU time limit, in seconds, to the child."""
-_DEATHS: Final = frozenset(
-    {signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGFPE}
-)
+_DEATHS: Final = frozenset({signal.SIGSEGV, signal.SIGABRT, signal.SIGILL, signal.SIGFPE})
 
 
 class CheckProcessError(StorageError):
@@ -81,6 +79,10 @@ def judge(file: Path, status: int, said: str) -> None:
         raise NewerFormatError(lines[-1])
     if -status == signal.SIGXCPU:
         raise CorruptionError(f"{file}: damaged: verification exceeded its CPU time limit")
+    if -status == signal.SIGBUS:
+        # The disk failed to read a mapped page. A page beyond the end of the file raises SIGBUS
+        # too, but every check rules that out before it reads records through LMDB.
+        raise UnreadableError(f"{file}: cannot be checked: a page could not be read (SIGBUS)")
     if -status in _DEATHS:
         name = signal.Signals(-status).name
         raise CorruptionError(f"{file}: damaged: verification crashed with {name}")
@@ -92,8 +94,7 @@ def judge(file: Path, status: int, said: str) -> None:
 def check_in_child(file: Path, module: str, *arguments: str) -> None:
     """Run a check and wait for it. Raises the same exceptions as ``judge``.
 
-    Corruption counts only if a second check finds it too. One bad read looks the same, and so does
-    an I/O error in a mapped file, which raises SIGBUS.
+    Corruption counts only if a second check finds it too, because one bad read looks the same.
     """
     try:
         _check_once(file, module, *arguments)

@@ -95,7 +95,7 @@ def test_with_a_marker_every_open_verifies_the_log_and_rejects_a_truncated_one(
     [
         (65, "noise\nfile: page 3\n", CorruptionError, "^file: page 3$"),
         (78, "log: format 9\n", NewerFormatError, "^log: format 9$"),
-        (-7, "", CorruptionError, "verification crashed with SIGBUS"),
+        (-7, "", UnreadableError, "cannot be checked: .*SIGBUS"),
         (-11, "x", CorruptionError, "SIGSEGV"),
         (-9, "", CheckProcessError, "cannot be checked: verification exited with status -9"),
         (74, "no permission", UnreadableError, "cannot be checked: no permission"),

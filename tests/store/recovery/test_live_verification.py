@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import mmap
+import os
 import subprocess
 import sys
 
@@ -10,7 +12,7 @@ import lmdb.verify
 import pytest
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.store.datadir.verify_files import verify_environment
+from coord.store.datadir.verify_files import verify_environment, verify_environment_in_child
 from tests.support.store.store_fixtures import DirectoryMachine
 
 GROW = """
@@ -84,3 +86,12 @@ def test_a_truncated_file_raises_corruption_error(environment):
         file.truncate(file.seek(0, 2) - 204_800)
     with pytest.raises(CorruptionError, match="beyond EOF"):
         verify_environment(*environment, live=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("live", [False, True])
+def test_a_file_cut_after_its_header_is_corrupt_and_not_unreadable(environment, live):
+    """LMDB would die of SIGBUS on the missing pages, as it does on a bad sector."""
+    os.truncate(environment[1] / "data.mdb", 2 * mmap.PAGESIZE)
+    with pytest.raises(CorruptionError):
+        verify_environment_in_child(*environment, live=live)
