@@ -22,6 +22,7 @@ from coord.store.engine.lmdb_kv import DATA_FILE, damage_of, open_reader
 from coord.store.engine.lmdb_structure import live_structural_problems, structural_problems
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
+from coord.store.log.redo_file import REDO_FILE, require_readable
 from coord.store.tables.tree_metadata import check_records
 
 _CHECKS = ("log", "tree")
@@ -49,6 +50,8 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
         raise CorruptionError(f"{file}: {error}") from error
     finally:
         env.close()
+    if live and kind == "log":
+        require_readable(directory / REDO_FILE)  # A live reader skips it, but a start needs it.
 
 
 def _refuse(file: Path, problems: list[str]) -> None:

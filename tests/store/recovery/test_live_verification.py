@@ -12,6 +12,7 @@ import lmdb.verify
 import pytest
 
 from coord.model.errors import CorruptionError, StorageError
+from coord.store.datadir.check_process import UnreadableError
 from coord.store.datadir.verify_files import verify_environment, verify_environment_in_child
 from tests.support.store.store_fixtures import DirectoryMachine
 
@@ -95,3 +96,14 @@ def test_a_file_cut_after_its_header_is_corrupt_and_not_unreadable(environment, 
     os.truncate(environment[1] / "data.mdb", 2 * mmap.PAGESIZE)
     with pytest.raises(CorruptionError):
         verify_environment_in_child(*environment, live=live)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("environment", ["log"], indirect=True)
+def test_a_log_whose_redo_file_cannot_be_read_is_unreadable(environment):
+    """The server could not start again. Reading a directory fails even for root."""
+    redo = environment[1] / "redo"
+    redo.unlink()
+    redo.mkdir()
+    with pytest.raises(UnreadableError, match="redo: cannot be read"):
+        verify_environment_in_child(*environment, live=True)
