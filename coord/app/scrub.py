@@ -83,7 +83,10 @@ class Scrubber:
         if await self._is_sound(meta):
             self._found_sound = meta
             log.warning("snapshot %d is intact: check the network and the follower", meta.index)
-        self._replace_unreadable_snapshots()
+        try:
+            await self._replace_after_checking_tree()
+        except CorruptionError as error:
+            self._on_damage(error)
 
     async def _run(self) -> None:
         try:
@@ -91,7 +94,7 @@ class Scrubber:
             if self._store.snapshots.kept() and self._interval_s > FIRST_CHECK_S:
                 await asyncio.sleep(FIRST_CHECK_S)
                 await self._check_snapshots()
-                self._replace_unreadable_snapshots()
+                await self._replace_after_checking_tree()
             while True:
                 await asyncio.sleep(self._interval_s)
                 await self._check_all()
@@ -163,6 +166,13 @@ class Scrubber:
         except CorruptionError as error:
             self._store.snapshots.note_failure(meta.checksum, error)
             return False
+
+    async def _replace_after_checking_tree(self) -> None:
+        """Replace the unreadable snapshots outside a full scrub, which would have checked the tree.
+        Raises CorruptionError."""
+        if any(it.kind == "snapshot" for it in self._store.unreadable_files()):
+            await _passes(self._check_tree())
+            self._replace_unreadable_snapshots()
 
     def _replace_unreadable_snapshots(self) -> None:
         """Ask for a new snapshot in place of the unreadable ones, unless the tree is unreadable

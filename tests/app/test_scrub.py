@@ -299,3 +299,28 @@ async def test_replacing_an_unreadable_snapshot_ends_its_report(often, monkeypat
     take(often.machine, often.store)
 
     assert often.store.unreadable_files() == ()
+
+
+@pytest.mark.parametrize("occasion", ["start", "rejection"])
+@pytest.mark.parametrize("tree_status", [0, 74])
+async def test_a_check_of_the_snapshots_alone_replaces_them_only_from_a_readable_tree(
+    tmp_path, monkeypatch, caplog, occasion, tree_status
+):
+    watched = Watched(tmp_path / "data", interval_s=3600)
+    program = tmp_path / "python"
+    program.write_text(f'#!/bin/sh\n[ "$3" = tree ] && exit {tree_status}\nexit 74\n')
+    program.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(program))
+    monkeypatch.setattr("coord.app.scrub.FIRST_CHECK_S", 0)
+    store = watched.store
+
+    if occasion == "start":
+        watched.scrubber.start()
+    else:
+        watched.scrubber.look_into(watched.meta)
+    await until(lambda: "be replaced" in caplog.text or len(store.unreadable_files()) == 2)
+    watched.scrubber.stop()
+
+    assert store.snapshots.should_take() == (tree_status == 0)
+    assert watched.damage == []
+    store.close(clean=True)
