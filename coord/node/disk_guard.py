@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from coord.node.settings import NodeSettings
 
 INQUIRY_SHARE: Final = 4
-"""A server asks the voters to test their disks once its own has stalled for
-``raft.stuck_commit_ms`` divided by this number. That leaves their tests time to show a pause."""
+"""A server asks the voters to test their disks once its own has stalled for this fraction of the
+time in which it needs a verdict. That leaves their tests time to show a pause."""
 
 
 class DiskGuard:
@@ -46,6 +46,9 @@ class DiskGuard:
         lag: Callable[[], Lag],
     ) -> None:
         self._stuck_ms = settings.raft.stuck_commit_ticks * TICK_MS
+        self._verdict_ms = min(self._stuck_ms, SLACK_MS)
+        """The length of a stall by which the verdict must be right. After SLACK_MS, the stall can
+        make the server unready."""
         self._driver = driver
         self._log = log
         self._spaces = spaces
@@ -59,7 +62,7 @@ class DiskGuard:
         self._needed_until_ms = 0
         """A shared pause does not end on all disks at once. The last server to recover has the same
         time as one whose disk hangs alone, counted from when the others could commit again."""
-        self._excused_until_ms = 0
+        self._others_fast_ms = self._excused_until_ms = 0
         self.apply_stalls = 0
 
     @property
@@ -92,31 +95,42 @@ class DiskGuard:
     def check_log(self) -> None:
         """Disconnect clients while log writes hang, unless this server is needed, so that they move
         to another server. This is called repeatedly, because some clients reconnect to this one."""
-        stalled_ms = self._log.stalled_ms
-        if stalled_ms < self._stuck_ms // INQUIRY_SHARE:
+        stalled_ms, raft = self._log.stalled_ms, self._driver.raft
+        if stalled_ms < self._verdict_ms // INQUIRY_SHARE:
+            raft.set_disk_needed(is_needed=False)
             return
-        now_ms, can_commit = self._clock.monotonic_ms(), self._speeds.others_can_commit
-        # The stall is shared if the verdict would still hold at twice the time limit. Voters that
-        # are only somewhat slow do not extend the wait for a disk that hangs alone.
-        is_shared = not can_commit(max(stalled_ms, 2 * self._stuck_ms))
-        if is_shared:
-            self._needed_until_ms = now_ms + self._stuck_ms
-        # Judge as of the time limit, so that Raft has the verdict when that limit is reached.
-        limit_ms = max(stalled_ms, self._stuck_ms)
-        self._is_needed = now_ms < self._needed_until_ms or not can_commit(limit_ms)
-        self._driver.raft.set_disk_needed(is_needed=self._is_needed)
-        # Ask for new tests only to notice that the others have recovered, or to confirm that this
-        # server should give way. On equally slow disks, constant tests would delay real writes.
-        if self._is_needed if self.log_is_stuck else not is_shared:
-            self._speeds.inquire()
+        now_ms = self._clock.monotonic_ms()
+        self._judge(stalled_ms, now_ms)
+        raft.set_disk_needed(is_needed=self._is_needed)
         if not self._is_needed:
             self._excused_until_ms = 0
-            if self._driver.raft.disk_is_stuck:
+            if raft.disk_is_stuck:
                 self._gateway.end_all(
                     "draining", "this server's disk is not responding; reconnect to another"
                 )
         elif stalled_ms >= SLACK_MS and ((lag := self._lag()).is_caught_up or self.excuses_lag):
             self._excused_until_ms = now_ms + lag.limit_ms
+
+    def _judge(self, stalled_ms: int, now_ms: int) -> None:
+        """Decide whether this server is needed. A short stall is judged as if it had lasted
+        ``_verdict_ms``, so that Raft has the verdict when it does."""
+        can_commit, verdict_ms = self._speeds.others_can_commit, self._verdict_ms
+        if can_commit(verdict_ms):
+            self._others_fast_ms = now_ms
+        # Compare only the time since the others were last fast. If their disks paused later than
+        # this one, they would otherwise always seem faster.
+        compared_ms = min(stalled_ms, now_ms - self._others_fast_ms)
+        # The stall is shared if the verdict would still hold after twice that time. Voters that are
+        # only somewhat slow do not extend the wait for a disk that hangs alone.
+        is_shared = not can_commit(max(compared_ms, 2 * verdict_ms))
+        if is_shared:
+            self._needed_until_ms = now_ms + verdict_ms
+        is_needed = not can_commit(max(compared_ms, verdict_ms))
+        self._is_needed = is_needed or now_ms < self._needed_until_ms
+        # Ask for new tests only to notice that the others have recovered, or to confirm that this
+        # server should give way. On equally slow disks, constant tests would delay real writes.
+        if self._is_needed if stalled_ms >= verdict_ms else not is_shared:
+            self._speeds.inquire()
 
     def on_apply_stalled(self) -> None:
         """Transfer leadership and disconnect clients, because this server cannot apply the log."""

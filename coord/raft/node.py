@@ -166,11 +166,12 @@ class RaftNode:
 
     def set_indispensable(self, *, is_indispensable: bool) -> None:
         """Set whether this leader is exempt from stepping down when its commits are stuck. The
-        exemption does not apply if the leader's own disk is stuck and not needed."""
+        exemption does not apply if the leader's own disk is stuck."""
         self._raft.is_indispensable = is_indispensable
 
     def set_disk_needed(self, *, is_needed: bool) -> None:
-        """Set whether the other voters are unable to commit without this server's disk."""
+        """Set whether this server's disk is stalled while the other voters cannot commit without
+        it. A leader then does not step down for lack of progress."""
         self._raft.disk_is_needed = is_needed
 
     def set_slow_voters(self, voters: frozenset[int]) -> None:
@@ -434,6 +435,10 @@ class RaftNode:
     @property
     def disk_is_stuck(self) -> bool:
         return self._raft.disk_is_stuck
+
+    @property
+    def disk_is_needed(self) -> bool:
+        return self._raft.disk_is_needed
 
     @property
     def stuck_ticks(self) -> int:

@@ -191,8 +191,8 @@ class Raft:
         self.disk_moved = 0
         """The tick at which the driver last reported that a write of any kind had finished."""
         self.disk_is_needed = False
-        """Whether the driver has found that the other voters cannot commit without this server.
-        A stuck disk is then no reason to step down, because no successor could do better."""
+        """Whether this server's disk is stalled, and the driver has found that the other voters
+        cannot commit without it. A leader then stays, because no successor could do better."""
 
     def _init_leader_state(self) -> None:
         self.progress: dict[NodeId, Progress] = {}

@@ -171,8 +171,8 @@ def _is_stuck(raft: Raft) -> bool:
     """Count a tick, and return whether the leader must step down for lack of progress.
 
     Progress needs both a commit and the leader's own disk write. A stuck leader's heartbeats would
-    keep the followers from electing another. If its disk works or is needed for every commit, the
-    driver can still keep it leading by setting ``is_indispensable``.
+    keep the followers from electing another. The driver can still keep it leading, by setting
+    ``is_indispensable`` if its disk works, or else ``disk_is_needed``.
     """
     mark = raft.log.applicable
     if mark >= raft.log.last or mark > raft.stuck_mark:
@@ -180,6 +180,6 @@ def _is_stuck(raft: Raft) -> bool:
         raft.stuck_elapsed = 0
         return False
     raft.stuck_elapsed += 1
-    if raft.stuck_elapsed < raft.config.stuck_commit_ticks:
+    if raft.stuck_elapsed < raft.config.stuck_commit_ticks or raft.disk_is_needed:
         return False
-    return (raft.disk_is_stuck and not raft.disk_is_needed) or not raft.is_indispensable
+    return raft.disk_is_stuck or not raft.is_indispensable

@@ -268,7 +268,7 @@ class ClusterChecker:
         view.mark = mark
         waited = view.ticks - view.moved
         # Other checks show whether a leader is right to think itself indispensable.
-        is_excused = raft.is_indispensable and (raft.disk_is_needed or not raft.disk_is_stuck)
+        is_excused = raft.disk_is_needed or (raft.is_indispensable and not raft.disk_is_stuck)
         if waited > raft.config.stuck_commit_ticks + 2 and not is_excused:
             detail = f"{key} has led without progress for {waited} ticks"
             raise InvariantViolation("sick-leader-leaves", detail)

@@ -251,7 +251,9 @@ class SpeedGuard:
             led.blocked_ms += counted_ms if rival.delay_ms >= BLOCKED_MS else 0
             led.rival = rival
             led.worst_ms = max(led.worst_ms, survey.commit_ms(), raft.stuck_ticks * TICK_MS)
-        if rival is not None and led.slow_ms == _patience_ms(rival, survey):
+        # If the disks pause one after another, the first seems slow. No election could finish.
+        may_leave = not raft.disk_is_needed
+        if rival is not None and may_leave and led.slow_ms == _patience_ms(rival, survey):
             self._lose_patience(led, rival, survey)
         elif led.slow_ms:
             self._monitor.hurry()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from coord.model import requests as rq
+from coord.model.limits import TICK_MS
 from coord.node.access import NodeAccess
+from coord.raft import RaftConfig
 from coord.server.http.monitoring.health import readiness
 from coord.server.words.collect import Collector
 from tests.support.node.single import Peer, Single, create, get, put
@@ -120,6 +124,35 @@ def test_a_server_that_a_shared_pause_leaves_an_entry_behind_keeps_its_clients()
     scene.pass_undisturbed(4_000)
 
 
+def test_the_leader_stays_if_its_disk_pauses_a_second_before_the_others():
+    scene = Scene()
+    scene.leader.pause_disk()
+    scene.write()
+    scene.pass_undisturbed(1_000)
+    pause(scene.followers)
+    scene.pass_undisturbed(6_000)
+
+
+def test_the_leader_stays_if_the_other_disks_work_briefly_during_a_shared_pause():
+    scene = Scene()
+    pause(scene.servers)
+    scene.write()
+    scene.pass_undisturbed(8_000)
+    resume(scene.followers)
+    scene.pass_undisturbed(500)
+    pause(scene.followers)
+    scene.pass_undisturbed(6_000)
+
+
+def test_a_raised_time_limit_does_not_make_servers_give_way_in_a_shared_pause(monkeypatch):
+    config = partial(RaftConfig, stuck_commit_ticks=10_000 // TICK_MS)
+    monkeypatch.setattr("tests.support.node.trio.RaftConfig", config)
+    scene = Scene(has_observer=True)
+    pause(scene.servers)
+    scene.write()
+    scene.pass_undisturbed(14_000)
+
+
 def test_a_server_that_was_already_behind_does_not_become_ready_in_a_shared_pause():
     scene = Scene()
     late = scene.followers[0]
@@ -139,7 +172,7 @@ def test_a_pause_of_two_disks_of_three_only_delays_writes(with_leader):
     scene = Scene()
     paused = [scene.leader, scene.followers[0]] if with_leader else scene.followers
     pause(paused)
-    is_written = scene.write()
+    is_written = scene.write(scene.followers[0])
     scene.pass_undisturbed(8_000)
     resume(paused)
     scene.pass_undisturbed(1_000)
@@ -207,8 +240,8 @@ def test_a_leader_whose_disk_outlasts_a_shared_pause_gives_way():
     scene.pass_undisturbed(6_000)
 
     resume(scene.followers)
-    scene.pass_undisturbed(1_000)
-    scene.pass_ms(2_000)
+    scene.pass_undisturbed(1_800)
+    scene.pass_ms(1_200)
 
     assert scene.disconnected() == [scene.leader]
     assert scene.trio.leader is not scene.leader

@@ -535,7 +535,7 @@ LEAVING = (
         "stuck-leader-stays",
         32,
         "step",
-        "return (raft.disk_is_stuck and not raft.disk_is_needed) or not raft.is_indispensable",
+        "return raft.disk_is_stuck or not raft.is_indispensable",
         "return False",
         "a leader whose disk hangs leaves",
         ("sick-leader-leaves",),
