@@ -18,27 +18,30 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.commands import STAMP
 from coord.node.core.applier import Applier
-from coord.node.core.proposals import Proposals
+from coord.node.core.proposals import PROPOSAL_BATCH_BYTES_MAX, Proposals
 from coord.node.core.snapshot_transfer import SnapshotTransfer
 from coord.node.peers.outbox import PeerOutbox
 from coord.raft import NO_NODE, RaftRefusal
 from coord.raft.messages import InstallSnapshot
+from coord.raft.unstable import payload_bytes
 from coord.store.log.raft_log import LogWrite
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
     from coord.node.core.events import DriverEvents
-    from coord.node.ports import Clock, Loop, Transport
+    from coord.node.ports import Cancellable, Clock, Loop, Transport
     from coord.node.scheduler import Scheduler
     from coord.raft import NodeId, RaftNode, Ready, Term
     from coord.raft.messages import Message
     from coord.store.log.log_writer import LogWriter
     from coord.store.store import MemberStore
 
-WRITES_UNDER_WAY_MAX: Final = 1
-"""While this many log writes are in progress, proposals accumulate for the next one. Batches thus
-grow with the load, so more commands share each write and each message."""
+HOLD_MS: Final = 5
+"""While a log write is in progress, commands accumulate for the next batch. Batches thus grow with
+the load, so more commands share each write and each message. If the write has not finished this
+long after the previous batch, the commands are proposed *ahead* of the disk. They would otherwise
+wait for the leader's sync in progress, and then again for a follower's."""
 
 
 class Driver:
@@ -68,6 +71,10 @@ class Driver:
         self._waiting: deque[Ready] = deque()
         """The Readys that wait for their own or an earlier log write to become durable, oldest
         first. The first one's write is in progress."""
+        self._proposed_ms = 0
+        self._hold: Cancellable | None = None
+        """The timer for proposing ahead. Only the next batch clears it, so if the timer has fired
+        without proposing, the commands wait until the log writes have finished."""
         self.applier = Applier(
             raft, store, loop, scheduler, events, self.wake, self._wake_for_work, self.fail
         )
@@ -194,13 +201,45 @@ class Driver:
             outbox.send_deferred()
 
     def _propose_queued(self) -> None:
-        if len(self._waiting) < WRITES_UNDER_WAY_MAX and self.accepts_proposals:
-            # Commands that cannot be proposed now stay queued. The next flush tries again.
-            stamp, batch = self._stamp(), self.proposals.next_batch()
-            # Raft refuses if too much is uncommitted, or during a leadership transfer.
-            if self.raft.propose([stamp + command for command in batch]) is not None:
-                self.proposed += len(batch)
-                self.proposals.proposed(batch)
+        if not self._waiting:
+            self._propose_batch()
+        elif self._hold is None:
+            # The pause grows with the number of unfinished writes, so that the batches of a very
+            # slow disk do not use up a follower's ``max_inflight``.
+            due_ms = self._proposed_ms + max(HOLD_MS, len(self._waiting))
+            # Use a timer even if that time has passed. The event loop then polls first, and may
+            # find that the write has finished, so a busy loop is not mistaken for a slow disk.
+            delay_ms = max(1, due_ms - self._clock.monotonic_ms())
+            self._hold = self._loop.call_later(delay_ms, self._propose_ahead)
+
+    def _propose_ahead(self) -> None:
+        """Propose a batch although log writes are in progress, if other voters can write it.
+
+        The followers can commit these entries without the leader, so Raft's limit on uncommitted
+        entries does not bound them. The limit here bounds the leader's memory while its disk hangs,
+        and the size of the log writer's next transaction.
+        """
+        if self.stopped or not self._waiting or not self.proposals.commands:
+            return
+        unsynced = sum(payload_bytes(it) for ready in self._waiting for it in ready.entries)
+        if unsynced < PROPOSAL_BATCH_BYTES_MAX and len(self.raft.membership.voters) > 1:
+            self._propose_batch()
+            self.wake()
+
+    def _propose_batch(self) -> None:
+        """Append the next batch. Commands that cannot be proposed now stay queued for a later
+        flush."""
+        if not self.accepts_proposals:
+            return
+        stamp, batch = self._stamp(), self.proposals.next_batch()
+        # Raft refuses if too much is uncommitted, or during a leadership transfer.
+        if self.raft.propose([stamp + command for command in batch]) is not None:
+            self.proposed += len(batch)
+            self.proposals.proposed(batch)
+            self._proposed_ms = self._clock.monotonic_ms()
+            if self._hold is not None:
+                self._hold.cancel()
+                self._hold = None
 
     def _stamp(self) -> bytes:
         """The wall time and log time that prefix each command of a batch.

@@ -145,11 +145,11 @@ class Trio:
             self.hands.soon.popleft()()
         assert not self.failures
 
-    def pass_ms(self, duration_ms):
+    def pass_ms(self, duration_ms, step_ms=10):
         hands = self.hands
-        for _ in range(duration_ms // 10):
+        for _ in range(duration_ms // step_ms):
             self.run()
-            hands.now_ms += 10
+            hands.now_ms += step_ms
             due = [timer for timer in hands.later if timer[0] <= hands.now_ms]
             hands.later = [timer for timer in hands.later if timer[0] > hands.now_ms]
             for _, _, call, cancelled in sorted(due, key=lambda timer: timer[:2]):
