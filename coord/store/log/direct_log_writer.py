@@ -6,6 +6,10 @@ arrive while a record is in flight are grouped into the next record.
 The file has two halves, which are filled alternately. A record that does not fit in the current
 half may have to wait until the other half is checkpointed into LMDB, so a thread writes
 that record. A half holds 4 MiB by default.
+
+Submitting a direct write updates the file's modification time, which blocks while the file system's
+journal waits for a disk that has paused. A thread therefore also submits the first write after a
+quiet period. Under load, the write in flight hangs first, and no other is submitted.
 """
 
 from __future__ import annotations
@@ -30,6 +34,9 @@ if TYPE_CHECKING:
 
 Watch = Callable[[int, Callable[[], None]], object]
 """Registers a callback that runs whenever a descriptor is readable."""
+QUIET_NS: Final = 100_000_000
+"""The event loop submits a write itself only if the previous one finished less than this long ago,
+which shows that the disk works."""
 
 
 class _Writing:
@@ -45,8 +52,7 @@ class _Writing:
         self.is_direct = False
         """Whether the record was submitted as an asynchronous direct write."""
         self.thread: Thread | None = None
-        """The thread that writes a record too large for the rest of the redo file's current
-        half."""
+        """The thread that writes or submits the record, if the event loop does not."""
         self.error: BaseException | None = None
         """Why writing the record failed, or None."""
 
@@ -76,6 +82,7 @@ class DirectLogWriter(MeasuredLogWriter):
         self._dones: list[OnDone] = []
         """The callback of each write in ``_queue``."""
         self._writing: _Writing | None = None
+        self._finished_ns = perf_counter_ns()
         self._is_closed = False
         self._disk = DirectFile(self._file.path, self._file.half_bytes)
         try:
@@ -132,16 +139,15 @@ class DirectLogWriter(MeasuredLogWriter):
             return
         writing = self._writing = _Writing(begun, staged, dones)
         if len(staged.record) > self._file.room:
-            thread = Thread(target=self._persist, args=(writing,), name="log-writer")
-            try:
-                thread.start()
-            except RuntimeError:  # The process has reached its thread limit.
-                self._persist(writing)
-            else:
-                writing.thread = thread
-            return
+            _on_thread(self._persist, writing)
+        elif writing.began_ns - self._finished_ns >= QUIET_NS:
+            _on_thread(self._write_directly, writing)
+        else:
+            self._write_directly(writing)
+
+    def _write_directly(self, writing: _Writing) -> None:
         try:
-            self._disk.write(staged.record, self._file.position)
+            self._disk.write(writing.staged.record, self._file.position)
             writing.is_direct = True
         except OSError as error:
             writing.error = error
@@ -166,6 +172,8 @@ class DirectLogWriter(MeasuredLogWriter):
             self._on_end(self._writing)
 
     def _take_result(self, writing: _Writing) -> None:
+        if writing.thread is not None:
+            writing.thread.join()  # The write can complete before its submission has returned.
         error = self._disk.result()
         if error is None:
             self._file.advance(writing.staged.record)
@@ -182,7 +190,7 @@ class DirectLogWriter(MeasuredLogWriter):
             _report(writing.dones, failure)
 
     def _finish(self, writing: _Writing) -> BaseException | None:
-        self._writing = None
+        self._writing, self._finished_ns = None, perf_counter_ns()
         error = writing.error
         if isinstance(error, OSError):
             error = StorageError(f"{self._file.path}: commit failed: {error.strerror}")
@@ -200,11 +208,21 @@ class DirectLogWriter(MeasuredLogWriter):
             return
         if writing.thread is not None:
             writing.thread.join()
-        elif writing.is_direct:
+        if writing.is_direct:
             self._disk.wait()
             self._take_result(writing)
         self._post(partial(_report, writing.dones, self._finish(writing)))
         self._post(self._begin_next)
+
+
+def _on_thread(work: Callable[[_Writing], None], writing: _Writing) -> None:
+    thread = Thread(target=work, args=(writing,), name="log-writer")
+    try:
+        thread.start()
+    except RuntimeError:  # The process has reached its thread limit.
+        work(writing)
+    else:
+        writing.thread = thread
 
 
 def writer_of(log: RaftLog, post: Post, watch: Watch, *, direct: bool) -> MeasuredLogWriter:

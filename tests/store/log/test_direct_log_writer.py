@@ -6,6 +6,7 @@ import platform
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from threading import Event
 from unittest.mock import Mock
 
 import pytest
@@ -109,6 +110,28 @@ def test_a_metadata_write_waits_for_the_commit_in_flight(bench: Bench) -> None:
         assert bench.log.last_index() == index
     bench.wait(39)
     assert bench.done == [(index, None) for index in range(1, 40)]
+
+
+@pytest.mark.uncompiled
+@pytest.mark.parametrize("ending", ["wait", "close"])
+def test_the_first_write_after_a_quiet_period_cannot_block_its_caller(bench, monkeypatch, ending):
+    """On ext4, submitting a write blocks while the journal waits for a paused disk."""
+    disk_works, write, waited = Event(), direct_io.DirectFile.write, []
+
+    def blocking(*arguments):
+        waited.append(disk_works.wait(10))
+        write(*arguments)
+
+    monkeypatch.setattr(direct_io.DirectFile, "write", blocking)
+    monkeypatch.setattr(f"{DirectLogWriter.__module__}.perf_counter_ns", lambda: 2**62)
+    bench.submit(1)
+    disk_works.set()
+    if ending == "wait":
+        bench.wait(1)
+    bench.writer.close()
+
+    assert waited == [True]
+    assert bench.log.last_index() == 1
 
 
 def test_the_log_is_written_when_no_thread_can_start(bench, monkeypatch):
