@@ -54,9 +54,13 @@ def unreachable(views: Sequence[NodeView]) -> Diagnosis:
     elif Cause.LOGIN_REFUSED in causes:
         headline = "the servers refused the login"
         advice = ("check the credentials in --auth-user, --auth-file or COORD_AUTH",)
+    elif causes == {Cause.CLOSED_AT_ONCE}:
+        # A proxy or a mapped port does the same while its server is stopped.
+        headline = "new connections are closed without a reply"
+        behind = "that the server behind any proxy or mapped port is running"
+        advice = (IF_FULL, f"otherwise check --hosts, the TLS options, and {behind}")
     elif Cause.CLOSED_AT_ONCE in causes:
-        headline = "the servers close new connections"
-        advice = (IF_FULL, "otherwise check --hosts, the TLS options and any proxy on the way")
+        advice = (advice[0], IF_FULL)
     return Diagnosis(
         serving=False,
         healthy=False,

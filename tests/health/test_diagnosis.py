@@ -394,6 +394,17 @@ def test_if_no_server_is_reachable_the_errors_are_listed_by_address() -> None:
     assert "coord dev" in _text(found)
 
 
+def test_a_closed_connection_does_not_hide_that_servers_may_be_stopped() -> None:
+    closed = NodeView.of(Answer("h1:2181", None, "closed", Cause.CLOSED_AT_ONCE))
+    alone, beside_stopped = diagnose([closed]), diagnose([closed, _down(2), _down(3)])
+
+    assert "too many connections" in _text(alone)
+    assert "is running" in _text(alone)
+    assert beside_stopped.headline == "no server is reachable"
+    assert "start the servers" in _text(beside_stopped)
+    assert "too many connections" in _text(beside_stopped)
+
+
 OLD_HOST = [{"cluster": "old", "id": 3, "address": "old3:2281"}]
 HELD = _up(
     3, members=[], cluster="", why_no_leader=conflict(FormerCluster("c", {}, (), 0), {1: "c"})
