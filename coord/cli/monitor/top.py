@@ -63,7 +63,7 @@ async def _run(target: Target, interval_s: float, count: int | None) -> None:
         reports = await poller.poll()
         if not any(report.status for report in reports):
             found = checks.health(reports)
-            text = "; ".join([found.headline, *found.reasons, found.advice[0]])
+            text = "\n  ".join([found.headline, *found.reasons, *found.advice])
             raise ConnectionLostError(text, definite=True)
         frames = _frames(poller, reports, interval_s, count)
         is_terminal = sys.stdout.isatty() and os.environ.get("TERM") not in ("dumb", "unknown")
