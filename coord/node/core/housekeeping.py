@@ -60,19 +60,24 @@ class Housekeeping:
         self._store.size_write_buffer()
         is_waiting = self._store.tree.has_pending and machine.flushes == self._flushes
         self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
-        has_work = self._driver.applier.has_work() or self._log_writer.is_busy
-        is_idle = machine.applied_index == self._applied and not has_work
+        is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
         is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
-        # Flush at once if the disk is nearly full, because deletes and dropped history free their
-        # pages only when they are flushed.
-        if self._store.tree.has_pending and (is_idle or is_late or self._store.space.disk_is_short):
-            machine.begin_flush()
-            self._driver.applier.wake()
+        if self._store.tree.has_pending and self._store.space.disk_is_short:
+            # Flush at once, because deletes and dropped history free their pages only then.
+            self._flush()
+        elif self._store.tree.has_pending and (is_idle or is_late):
+            # Test the disk first, because it may have paused since the last log write.
+            self.write(LogWrite(is_probe=True), self._flush)
         self._flushes, self._applied = machine.flushes, machine.applied_index
         if self._store.space.disk_is_short:
             self._store.snapshots.make_room()
         if self._store.snapshots.should_take():
             self.take_snapshot(lambda _outcome: None)
+
+    def _flush(self) -> None:
+        if not self._driver.stopped:
+            self._store.machine.begin_flush()
+            self._driver.applier.wake()
 
     def take_snapshot(self, on_done: Callable[[SnapshotMeta | BaseException], None]) -> bool:
         """Start a snapshot and pass it, or the error, to ``on_done``.

@@ -29,10 +29,6 @@ class WatchedLog:
         """For how long a write has been outstanding while none has finished. The time that a write
         waits behind a finished one does not count, because the disk was working then."""
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._dones)
-
     def tick(self, count: int) -> None:
         if self._dones:
             self.stalled_ms += count * TICK_MS

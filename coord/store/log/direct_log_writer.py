@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 Watch = Callable[[int, Callable[[], None]], object]
 """Registers a callback that runs whenever a descriptor is readable."""
-QUIET_NS: Final = 100_000_000
+QUIET_NS: Final = 20_000_000
 """The event loop submits a write itself only if the previous one finished less than this long ago,
 which shows that the disk works."""
 

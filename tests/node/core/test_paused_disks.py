@@ -264,13 +264,15 @@ def test_a_leader_whose_disk_hangs_gives_way_to_voters_with_slow_disks(sync_ms, 
     assert is_written()
 
 
-def test_a_single_server_keeps_its_clients_and_does_not_write_its_tree_while_its_log_hangs():
-    """Writing the tree would block the event loop on the same device."""
+@pytest.mark.parametrize("quiet_s", [0, 5])
+def test_a_single_server_keeps_its_clients_and_does_not_write_its_tree_to_a_paused_disk(quiet_s):
+    """That would block the event loop, also if no client's write has met the pause yet."""
     single = Single()
     writer, reader = single.client(), single.client()
     writer.call(create("/a", b"0"))
     flushes = single.store.machine.flushes
     single.hands.disk_works = False
+    single.pass_ms(quiet_s * 1_000)
     (xid,) = writer.send(put("/a", b"1"))
 
     for _ in range(70):
