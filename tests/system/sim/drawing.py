@@ -27,6 +27,7 @@ from tests.system.sim.plan import (
     Fault,
     Layout,
     Plan,
+    SharedPause,
 )
 
 PICKS: Final = 1 << 16
@@ -104,7 +105,7 @@ DEGRADATION_CHANCE: Final = 0.25
 LAYOUT_CHANCE: Final = 0.2
 """Among the plans without a degradation."""
 PIPELINES_CHANCE: Final = 0.6
-"""Among the plans with neither a degradation nor a layout."""
+"""Among the plans with neither a degradation nor a layout. The rest get a shared pause."""
 AMOUNTS: Final = {
     "bandwidth": (15_000, 125_000, 250_000, 1_250_000),
     "latency": (30, 100, 200),
@@ -133,9 +134,25 @@ def draw(seed: int) -> Plan:
         plan.degradation = draw_degradation(stream)
     elif (stream := Streams(seed).get("plan/layout")).random() < LAYOUT_CHANCE:
         plan.layout = draw_layout(stream)
+    elif stream.random() < PIPELINES_CHANCE:
+        plan.pipelines = True
     else:
-        plan.pipelines = stream.random() < PIPELINES_CHANCE
+        plan.shared_pause = draw_shared_pause(Streams(seed).get("plan/shared-pause"))
     return plan
+
+
+def draw_shared_pause(stream: random.Random) -> SharedPause:
+    """Choose a pause of the disks. Most last longer than the clients' session timeout of 4 s."""
+    voters, sync_ms = stream.choice((1, 3, 3, 3, 5)), stream.choice((0, 0, 0, 0, 1_200, 3_000))
+    return SharedPause(
+        length_ms=stream.randrange(1_500, 12_000),
+        sync_ms=sync_ms,
+        voters=voters,
+        observers=stream.choice((0, 0, 1)),
+        spared=0 if sync_ms else stream.choice((0, 0, voters // 2)),
+        spread_ms=stream.choice((0, 5, 50)),
+        think_ms=stream.choice((0, 50, 300, 300)),
+    )
 
 
 def draw_layout(stream: random.Random) -> Layout:
@@ -291,7 +308,7 @@ def draw_wild(seed: int) -> Plan:
     """
     plan, stream = draw(seed), Streams(seed).get("plan/wild")
     plan.wild_clocks, plan.restarts, plan.degradation = True, 0, Degradation()
-    plan.layout, plan.pipelines = Layout(), False
+    plan.layout, plan.pipelines, plan.shared_pause = Layout(), False, SharedPause()
     plan.session_timeout_ms = WILD_TIMEOUT_MS
     plan.programs = ("holder", "holder", *(kind for kind in plan.programs if kind != "holder"))
     more = draw_faults(stream, WILD_FAULTS, plan.fault_ms, length_ms=WILD_LENGTH_MS)

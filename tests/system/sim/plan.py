@@ -147,6 +147,24 @@ class Layout:
     observers: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class SharedPause:
+    """How the disks pause together in the last phase of a run (see ``shared_pauses``)."""
+
+    length_ms: int = 0
+    """0 skips the phase."""
+    sync_ms: int = 0
+    """How long each sync takes during the pause. 0 means that no sync finishes."""
+    voters: int = 3
+    observers: int = 0
+    spared: int = 0
+    """How many voters keep a working disk. They must be a minority."""
+    spread_ms: int = 0
+    """The disks pause one after another within this time, and recover in the same way."""
+    think_ms: int = 300
+    """The longest wait between two writes of each server's writer. 0 means that nobody writes."""
+
+
 @dataclass(slots=True)
 class Knobs:
     """Server settings, which plans lower so that limits and rare branches are reached often.
@@ -267,6 +285,7 @@ class Plan:
     """Whether the run ends with the phase in ``pipelines``."""
     degradation: Degradation = field(default_factory=Degradation)
     layout: Layout = field(default_factory=Layout)
+    shared_pause: SharedPause = field(default_factory=SharedPause)
     knobs: Knobs = field(default_factory=Knobs)
     network: Conditions = field(default_factory=Conditions)
     disk: DiskConditions = field(default_factory=DiskConditions)
@@ -289,6 +308,7 @@ def from_dict(data: dict[str, Any]) -> Plan:
         "faults": tuple(_made(Fault, fault) for fault in data.get("faults", ())),
         "degradation": _made(Degradation, data.get("degradation", {})),
         "layout": _made(Layout, data.get("layout", {})),
+        "shared_pause": _made(SharedPause, data.get("shared_pause", {})),
         "knobs": _made(Knobs, data.get("knobs", {})),
         "network": _made(Conditions, data.get("network", {})),
         "disk": _made(DiskConditions, data.get("disk", {})),

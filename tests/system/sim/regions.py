@@ -12,12 +12,11 @@ from functools import partial
 from itertools import permutations
 from typing import Final
 
-from tests.system.sim.checkers import judge
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.engine.kernel import US_PER_MS
 from tests.system.sim.library import LibraryClient
 from tests.system.sim.plan import Knobs, Layout, Plan
-from tests.system.sim.service import PATIENT_TIMEOUT_MS, Service, production_plan, serving
+from tests.system.sim.service import PATIENT_TIMEOUT_MS, Service, judged, production_plan, serving
 from tests.system.sim.strike import both_ways
 from tests.system.sim.zk_client import ZkClient
 
@@ -84,11 +83,8 @@ def _fill_links(service: Service, layout: Layout) -> None:
 
 
 def _scenario(layout: Layout, seed: int) -> None:
-    cluster = Cluster(plan_for(seed, layout))
-    run(cluster, layout)
-    cluster.history.over_us = cluster.kernel.now_us
-    problems = judge(cluster.history)
-    assert not problems, problems
+    with judged(Cluster(plan_for(seed, layout))) as cluster:
+        run(cluster, layout)
 
 
 def _long_refusal(seed: int) -> None:

@@ -383,6 +383,12 @@ def untested_black_holes(cluster: Cluster, stopping: int) -> list[tuple[str, str
     return [it for it in paths if cluster.network.is_too_large(*it, LARGE_BYTES)]
 
 
+def unready(cluster: Cluster) -> set[int]:
+    """The servers that are down or whose ``/readyz`` fails."""
+    ready = {it.id for it in cluster.running() if health.report(NodeAccess(it.node))["ready"]}
+    return cluster.members.keys() - ready
+
+
 def check_ready(cluster: Cluster, members: list[Member]) -> None:
     """Check the converse: without faults, every member is ready and the status is healthy."""
 

@@ -19,7 +19,7 @@ from jepsen_lite.replay.codes import (
     TRANSACTION,
 )
 from jepsen_lite.replay.reserved import CONFIG
-from tests.system.sim import minority, pipelines, rare_paths, regions
+from tests.system.sim import minority, pipelines, rare_paths, regions, shared_pauses
 from tests.system.sim.checkers import judge
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.drawing import draw
@@ -80,6 +80,7 @@ SITUATIONS: Final = (
     "stop allowed",
     *DEGRADED,
     "servers far apart",
+    "disks paused together",
     *rare_paths.PATHS,
 )
 """The situations that each run counts, such as repeated writes, expiries and leader changes. If no
@@ -146,6 +147,10 @@ def run_plan(
         distant = Cluster(regions.plan_for(plan.seed, plan.layout), trace)
         _run_and_judge(distant, lambda: regions.run(distant, plan.layout), result)
         cluster.invariants.reached["servers far apart"] += 1
+    if plan.shared_pause.length_ms and not result.problems:
+        paused = Cluster(shared_pauses.plan_for(plan.seed, plan.shared_pause), trace)
+        _run_and_judge(paused, lambda: shared_pauses.run(paused, plan.shared_pause), result)
+        cluster.invariants.reached["disks paused together"] += 1
     if plan.pipelines and not result.problems:
         busy = Cluster(pipelines.plan_for(plan), trace)
         _run_and_judge(busy, lambda: _usual_phases(busy), result)

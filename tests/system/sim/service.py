@@ -25,6 +25,7 @@ from coord.model.types import SessionId
 from coord.raft.violation import InvariantViolation
 from coord.session.expiry import GRACE_MS
 from tests.system.sim import degrading, programs
+from tests.system.sim.checkers import judge
 from tests.system.sim.chores import Setup
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.engine.kernel import US_PER_MS, US_PER_S
@@ -158,7 +159,7 @@ class Service:
         for a connection."""
         for kind in (LibraryClient, ZkClient):
             self.writers.append(Writer(0, THINK_MS, self.kernel.now_us))
-            self._add(kind, servers, self.writers[-1], THINK_MS, PATIENT_TIMEOUT_MS)
+            self.add_client(kind, servers, self.writers[-1], THINK_MS, PATIENT_TIMEOUT_MS)
         self.add_idlers(servers)
 
     def add_writer(
@@ -171,26 +172,26 @@ class Service:
     ) -> Client:
         writer = Writer(size, think_ms, self.kernel.now_us)
         self.writers.append(writer)
-        return self._add(kind, servers, writer, think_ms, timeout_ms)
+        return self.add_client(kind, servers, writer, think_ms, timeout_ms)
 
     def add_busy_session(self, server: Member, pairs: int) -> Client:
         """Start a ZooKeeper client that pipelines ``pairs`` writes, each followed by a read."""
-        client = self._add(ZkClient, [server], Pairs(), THINK_MS)
+        client = self.add_client(ZkClient, [server], Pairs(), THINK_MS)
         client.depth = 2 * pairs
         client.standing = 0  # An addWatch would hold back the writes behind it.
         return client
 
     def add_idler(self, kind: type[Client], servers: Sequence[Member], timeout_ms: int) -> Client:
-        return self._add(kind, servers, Setup([]), timeout_ms=timeout_ms)
+        return self.add_client(kind, servers, Setup([]), timeout_ms=timeout_ms)
 
     def add_idlers(self, servers: Sequence[Member]) -> list[Client]:
         """Start a client of each kind that only keeps its session alive."""
-        return [self._add(kind, servers, Setup([])) for kind in (LibraryClient, ZkClient)]
+        return [self.add_client(kind, servers, Setup([])) for kind in (LibraryClient, ZkClient)]
 
     def add_mortal(self, server: Member) -> Client:
         """Start an idle client for ``kill``."""
         kind = self.stream.choice((LibraryClient, ZkClient))
-        return self._add(kind, [server], Setup([]), timeout_ms=DEAD_TIMEOUT_MS)
+        return self.add_client(kind, [server], Setup([]), timeout_ms=DEAD_TIMEOUT_MS)
 
     def move_clients(self, servers: Sequence[Member]) -> None:
         """Make all clients reconnect to ``servers``."""
@@ -215,10 +216,10 @@ class Service:
         self.kill_within(client, math.inf)
         while self.kernel.now_us < max(killed_us, self._elected_us) + EXPIRY_S * US_PER_S:
             self._look()
-        if self._is_open(session):
+        if self.is_open(session):
             self._fail("dead-sessions-expire", f"session {session} is still open")
 
-    def _add(
+    def add_client(
         self,
         kind: type[Client],
         servers: Sequence[Member],
@@ -266,7 +267,7 @@ class Service:
 
     def wait_expired(self) -> None:
         """Wait until the session of each killed client has ended, or has broken its bound."""
-        while any(map(self._is_open, self._dead)):
+        while any(map(self.is_open, self._dead)):
             self._look()
 
     def wait_no_abandoned(self) -> None:
@@ -337,19 +338,19 @@ class Service:
         if self.elections > elections:
             self._elected_us = self.kernel.now_us
         for session, name in self._live.items():
-            if not self._is_open(session):
+            if not self.is_open(session):
                 self._fail("live-sessions-stay", f"session {session} of {name} expired")
         for client, lost in self._connected.items():
             if client.connections_lost > lost:
                 self._fail("live-clients-stay-connected", f"{client.process.name} was disconnected")
         for session, due_us in self._dead.items():
-            if self.kernel.now_us >= due_us and self._is_open(session):
+            if self.kernel.now_us >= due_us and self.is_open(session):
                 self._fail("dead-sessions-expire", f"session {session} is still open")
         if self.elections > self._elections_max:
             rule = "few-leader-changes" if self._elections_max else "healthy-leaders-stay"
             self._fail(rule, f"{self.elections} leaders were elected")
 
-    def _is_open(self, session: int) -> bool:
+    def is_open(self, session: int) -> bool:
         machines = [it.store.machine for it in self.cluster.running()]
         newest = max(machines, key=lambda it: it.applied_index)
         return newest.sessions.get(SessionId(session)) is not None
@@ -363,6 +364,15 @@ class Service:
         """End all faults, and require that the cluster recovers as it must after any plan."""
         degrading.repair(self.cluster)
         self.cluster.settle()
+
+
+@contextmanager
+def judged(cluster: Cluster) -> Iterator[Cluster]:
+    """Run the checkers on the cluster's history at the end of the block."""
+    yield cluster
+    cluster.history.over_us = cluster.kernel.now_us
+    problems = judge(cluster.history)
+    assert not problems, problems
 
 
 @contextmanager

@@ -15,7 +15,6 @@ from coord.model import requests as rq
 from coord.raft.violation import require
 from coord.session.expiry import GRACE_MS
 from tests.system.sim import minority, programs
-from tests.system.sim.checkers import judge
 from tests.system.sim.chores import Setup
 from tests.system.sim.clients import SimClient
 from tests.system.sim.cluster import Cluster
@@ -24,7 +23,7 @@ from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.library import LibraryClient
 from tests.system.sim.member import Member
 from tests.system.sim.plan import Degradation, Knobs, Plan
-from tests.system.sim.service import EXPIRY_S, Client, Service, production_plan, serving
+from tests.system.sim.service import EXPIRY_S, Client, Service, judged, production_plan, serving
 from tests.system.sim.zk_client import ZkClient
 
 SEED: Final = 1
@@ -60,15 +59,8 @@ FAULTS: Final = {
 def _service(plan: Plan, **settings: Any) -> Iterator[Service]:
     cluster = Cluster(plan)
     cluster.settings = settings
-    with serving(cluster) as service:
+    with judged(cluster), serving(cluster) as service:
         yield service
-    _judge(cluster)
-
-
-def _judge(cluster: Cluster) -> None:
-    cluster.history.over_us = cluster.kernel.now_us
-    problems = judge(cluster.history)
-    assert not problems, problems
 
 
 def _transfer(service: Service, to: Member) -> None:
@@ -80,9 +72,8 @@ def _transfer(service: Service, to: Member) -> None:
 
 def slow_minority(how: Degradation, seed: int) -> None:
     """The phase of the drawn plans, for one given fault."""
-    cluster = Cluster(production_plan(seed, how.voters))
-    minority.run(cluster, how)
-    _judge(cluster)
+    with judged(Cluster(production_plan(seed, how.voters))) as cluster:
+        minority.run(cluster, how)
 
 
 def all_servers(how: Degradation, seed: int, *, under_load: bool = True) -> None:

@@ -12,12 +12,13 @@ from coord.model import requests as rq
 from coord.model.fault_tolerance import removed, strength
 from coord.model.features import FEATURE_LEVEL, PINGS_LEVEL
 from coord.node.access import NodeAccess
-from coord.server.http.monitoring import health, metrics
+from coord.server.http.monitoring import metrics
 from tests.support.sampling import sampled
 from tests.system.sim import degrading, rolling
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.plan import Degradation, Knobs, Plan
+from tests.system.sim.rolling import unready
 from tests.system.sim.tuned import in_force
 
 pytestmark = pytest.mark.slow
@@ -29,11 +30,6 @@ def pass_s(cluster, seconds):
 
 def views(cluster):
     return [NodeView.of_status("", it.node.statistics().as_dict()) for it in cluster.running()]
-
-
-def unready(cluster):
-    ready = {it.id for it in cluster.running() if health.report(NodeAccess(it.node))["ready"]}
-    return cluster.members.keys() - ready
 
 
 def positive(member, metric):

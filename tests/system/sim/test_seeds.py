@@ -148,6 +148,10 @@ def test_the_seeds_that_ci_runs_degrade_servers_in_every_way():
     assert any(it.large_bytes for it in drawn)
 
 
+def test_a_fifth_of_the_seeds_pause_the_disks_together():
+    assert sum(bool(draw(seed).shared_pause.length_ms) for seed in SEEDS) >= len(SEEDS) // 5
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("first", "last"), sampled([(1, 6), (8, 9)], [(8, 9)]))
 def test_a_run_is_a_function_of_its_seed(first: int, last: int) -> None:
