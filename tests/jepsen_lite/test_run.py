@@ -72,6 +72,16 @@ def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
     assert all(fault.name == "kill:leader" and fault.verified for fault in faults)
 
 
+@pytest.mark.needs("gcc")
+def test_a_pause_of_all_disks_is_survived_and_recorded(tmp_path: Path) -> None:
+    """Each pause lasts longer than ``raft.stuck_commit_ms``."""
+    result = go(tmp_path, "register", "stuck-disk:all", nodes=3, time_s=7.0, lasts_s=5.0, ok=50)
+    assert result.verdict is Verdict.VALID, why(result)
+    faults = history_file.read(result.directory / HISTORY).faults
+    assert faults
+    assert all(sorted(it.targets) == ["n1", "n2", "n3"] and it.verified for it in faults)
+
+
 def test_large_commands_reach_an_observer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The observer applies them like the voter, and the order checker replays them."""
     monkeypatch.setattr(large, "EPHEMERALS", (2_000,))  # The CI matrix has the full sizes.

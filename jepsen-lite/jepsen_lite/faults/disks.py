@@ -80,7 +80,6 @@ class SlowDisk(_OnDisks):
 class StuckDisk(_OnDisks):
     name = "stuck-disk"
     summary = "block disk syncs"
-    targets = ("one", "leader", "minority")
 
     def inject(self, node: Any) -> None:
         node.disk.behave(sync_delay_ms=STUCK_MS)
