@@ -22,6 +22,7 @@ from tests.system.compat import (
     contents_level_2,
     contents_level_3,
     contents_level_6,
+    contents_level_7,
     surface,
 )
 
@@ -38,7 +39,8 @@ def _compress(path, data):
 async def _pin_data(source, server, realm, ending, target):
     server.serve(source)
     writers, sessions, level_2, level_3, level_6 = {}, {}, {}, {}, {}
-    added = {"level 2": level_2, "level 3": level_3, "level 6": level_6}
+    level_7 = []
+    added = {"level 2": level_2, "level 3": level_3, "level 6": level_6, "level 7": level_7}
     added["job"] = contents_0_6.run_job(server, source)
     await contents_0_6.fill_readable(server)
     await contents_level_3.add_principal(server)
@@ -47,6 +49,8 @@ async def _pin_data(source, server, realm, ending, target):
         level_2[root] = await contents_level_2.fill(server, root)
         level_3[root] = await contents_level_3.fill(server, root, source)
         level_6[root] = await contents_level_6.fill(server, root)
+        await contents_level_7.fill(server, root)
+        level_7.append(root)
         await contents_level_3.write_as_principal(server, realm)
         sessions[root] = contents.open_sessions(server, root)
         if root == "/in-snapshot" and ending == "stopped":

@@ -111,6 +111,9 @@ COMMAND_LINES = (
     "coord role add --json fencers --write-acl /cli",
     "coord docs --json",
     "coord docs no-such-page",
+    # Since 0.10.0.
+    "jepsen_lite check --format knossos --model cas-register --min-ok 1 --search-limit 9 valid.edn",
+    "jepsen_lite check --format knossos --model cas-register --min-ok 1 --search-limit 0 valid.edn",
 )
 """Run in this order. Later releases may append lines, but must not change these."""
 OWN_PROCESS = ("lock", "elect", "serve")

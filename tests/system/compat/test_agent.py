@@ -36,6 +36,7 @@ FILES = {
     "0.7.0": "agent_files_0_5",
     "0.8.0": "agent_files_0_5",
     "0.9.0": "agent_files_0_5",
+    "0.10.0": "agent_files_0_5",
 }
 INSTANCES = {
     "a": {"address": "192.0.2.1", "weight": 3, "tags": ["blue", "large"], "meta": {"zone": "a"}},

@@ -16,6 +16,7 @@ from tests.support.cluster.releases import (
     for_cases,
     for_releases,
     for_upgrades,
+    releases,
 )
 from tests.system.compat import (
     contents,
@@ -23,10 +24,13 @@ from tests.system.compat import (
     contents_level_2,
     contents_level_3,
     contents_level_6,
+    contents_level_7,
 )
 from tests.system.compat.compare import assert_compatible
 
 pytestmark = pytest.mark.integration
+ONE_PER_LEVEL = tuple({each.feature_level: each.name for each in releases()}.values())
+"""The newest release of each feature level."""
 
 
 @for_cases("ending", {"stopped": [NEWEST], "killed": ALL})
@@ -55,6 +59,8 @@ async def test_data_directory_of_a_release_opens_with_the_same_contents(release,
             await contents_level_3.check(server, root, recorded)
         for root, recorded in expected.get("level 6", {}).items():
             await contents_level_6.check(server, root, recorded)
+        for root in expected.get("level 7", ()):
+            await contents_level_7.check(server, root)
         if "job" in expected:
             await contents_0_6.check_job(server, expected["job"])
         server.stop()
@@ -110,6 +116,8 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
             await contents_level_3.check(server, root, recorded)
         for root, recorded in expected.get("level 6", {}).items():
             await contents_level_6.check(server, root, recorded)
+        for root in expected.get("level 7", ()):
+            await contents_level_7.check(server, root)
         if "job" in expected:
             await contents_0_6.check_job(server, expected["job"])
         async with server.superuser() as client:
@@ -117,7 +125,7 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
             assert (await client.admin.status())["feature_level"] == max(2, release.feature_level)
 
 
-@for_releases(lambda release: (release.directory / "export.gz").exists())
+@for_releases(lambda release: (release.directory / "export.gz").exists(), ONE_PER_LEVEL)
 async def test_exported_file_is_imported(release, tmp_path):
     """Persistent znodes keep their values, ACLs, versions and times."""
     release.decompress("export.gz", tmp_path / "export")
@@ -164,7 +172,7 @@ def test_imported_users_log_in(release, released_source, tmp_path):
         contents_level_6.check_imported_users(server, "/compacted")
 
 
-@for_releases(lambda release: (release.directory / "readable.json.gz").exists())
+@for_releases(lambda release: (release.directory / "readable.json.gz").exists(), ONE_PER_LEVEL)
 async def test_readable_export_is_loaded(release, tmp_path):
     """Values, ACLs, types and sequence counters are kept, and an excluded znode is not deleted."""
     file = release.directory / "readable.json.gz"

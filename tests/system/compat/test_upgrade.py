@@ -39,6 +39,7 @@ PROGRAMS = {
     "0.7.0": ["program_0_6"],  # It added nothing to the client's interface.
     "0.8.0": ["program_0_8"],
     "0.9.0": ["program_0_8"],
+    "0.10.0": ["program_0_10"],
 }
 RELEASE_OF = {program: name for name in ALL for program in PROGRAMS[name]}
 """The newest release that runs each program."""
