@@ -13,11 +13,11 @@ from tests.system.corruption.trial import ENDING_WORKER, Trials
 from tests.system.mutants import link_mutants, raft_mutants, speed_mutants
 from tests.system.mutants.catalogue import BY_NAME
 from tests.system.mutants.ledger import ONLY_BARE
-from tests.system.sim import regions, slow_servers
+from tests.system.sim import regions, shared_pauses, slow_servers
 from tests.system.sim.slow_links import site
 
 TRIALS: Final = 12
-_SCENARIOS: Final = slow_servers.SCENARIOS | regions.SCENARIOS
+_SCENARIOS: Final = slow_servers.SCENARIOS | regions.SCENARIOS | shared_pauses.SCENARIOS
 _CORE: Final = {mutant.name: mutant for mutant in raft_mutants.MUTANTS}
 
 

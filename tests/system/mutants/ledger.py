@@ -103,7 +103,8 @@ def table() -> str:
     ]
     lines += [
         "",
-        f"With slow servers (`sim/slow_servers.py`, `sim/regions.py`): {_listed(ON_SLOW_SERVERS)}.",
+        "With slow servers (`sim/slow_servers.py`, `sim/regions.py`, `sim/shared_pauses.py`):"
+        f" {_listed(ON_SLOW_SERVERS)}.",
     ]
     missed = unexplained()
     if missed:

@@ -1,5 +1,5 @@
-"""Bugs that only a slow server shows. The scenarios of ``tests.system.sim.slow_servers`` and
-``regions`` notice them."""
+"""Bugs that only a slow server shows. The scenarios of ``tests.system.sim.slow_servers``,
+``regions`` and ``shared_pauses`` notice them."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ _SPEEDS: Final = "coord.health.speeds"
 _EXPIRY: Final = "coord.session.expiry"
 _TRACKER: Final = "coord.session.tracker"
 
+_MAJORITY_WORKS: Final = "return len(working) > len(self.voters) // 2"
 _AGES_UNCONFIRMED: Final = Edit(_EXPIRY, " or not self.is_confirmed:", ":")
 _NO_EXCUSE: Final = Edit(_EXPIRY, "self._tracker.excuse(server, now_ms)", "pass")
 _REFUSAL_IS_SILENCE: Final = Edit(
@@ -159,6 +160,24 @@ _PLANTED: Final[tuple[tuple[str, str, str, tuple[Edit, ...]], ...]] = (
         "extensions keep a dead session for about twice its timeout at most",
         "full-links",
         (Edit(_TRACKER, "3 * timeout_ms // 4", "EXTENSION_MS_CEILING"),),
+    ),
+    (
+        "needed-server-gives-way",
+        "a server with a stuck disk keeps its clients if the others cannot commit without it",
+        "short-pause",
+        (Edit(_SPEEDS, _MAJORITY_WORKS, "return True"),),
+    ),
+    (
+        "needed-leader-steps-down",
+        "a leader with a stuck disk stays if the others cannot commit without it",
+        "single-server-pause",
+        (Edit("coord.raft.step", " and not raft.disk_is_needed", ""),),
+    ),
+    (
+        "stuck-server-is-always-needed",
+        "a server whose disk stays stuck gives way once the others can commit again",
+        "follower-stays-stuck",
+        (Edit(_SPEEDS, _MAJORITY_WORKS, "return False"),),
     ),
 )
 

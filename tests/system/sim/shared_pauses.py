@@ -29,9 +29,10 @@ READ_EVERY_MS: Final = 300
 READ_WITHIN_US: Final = US_PER_S
 POLL_S: Final = 0.25
 RESUMED_S: Final = 1
-WRITE_SYNCS: Final = 8
+WRITE_SYNCS: Final = 12
 """On slow disks, a client gets the time of this many syncs to finish one write and then another.
-Each can wait behind a sync of the leader and one of a follower before it gets its own."""
+A write can need two syncs of the leader and two of a follower, because it waits behind others, and
+a sync can take 30% longer than usual."""
 AFTERMATH_S: Final = 6
 """How long the cluster is watched after the pause. This outlasts a slow leader's patience."""
 
@@ -73,7 +74,7 @@ def run(cluster: Cluster, pause: SharedPause) -> None:
         if pause.sync_ms:
             service.require_writes(WRITE_SYNCS * pause.sync_ms / 1_000)
         _end(service, pause, paused)
-        service.require_writes(RESUMED_S + 2 * pause.sync_ms / 1_000)
+        service.require_writes(RESUMED_S)
         _watch(service, leader, readers, AFTERMATH_S)
         require(not service.is_open(session), "dead-sessions-expire", cluster.describe())
 
@@ -110,7 +111,8 @@ def _end(service: Service, pause: SharedPause, members: Sequence[Member]) -> Non
     for member in _in_turn(service, pause, members):
         service.kernel.emit("nemesis", "resume-disk", member.process.name)
         member.writer.conditions = service.cluster.disk
-        member.mend_disk()
+        member.writer.hurry()
+        member.writer.release()
 
 
 def _watch(service: Service, leader: Member, readers: Sequence[Reader], seconds: float) -> None:
@@ -162,6 +164,7 @@ _PAUSES: Final = {
     "busy-pause": SharedPause(6_000, think_ms=20, spread_ms=20),
     "idle-pause": SharedPause(12_000, think_ms=0),
     "single-server-pause": SharedPause(12_000, voters=1),
+    "single-server-and-observer": SharedPause(6_000, voters=1, observers=1),
     "majority-pause": SharedPause(6_000, voters=5, spared=2),
     "equally-slow-disks": SharedPause(12_000, sync_ms=1_200),
     "single-slow-disk": SharedPause(12_000, sync_ms=3_000, voters=1),

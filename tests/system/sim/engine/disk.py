@@ -19,6 +19,7 @@ from tests.system.sim.engine.streams import spread
 
 if TYPE_CHECKING:
     from coord.store.log.raft_log import LogWrite
+    from tests.system.sim.engine.kernel import Event
 
 
 OnDone = Callable[[BaseException | None], None]
@@ -69,6 +70,8 @@ class SimLogWriter:
         self._stream = stream
         self._queue: list[tuple[LogWrite, OnDone]] = []
         self._writing: list[tuple[LogWrite, OnDone]] = []
+        self._due: Event | None = None
+        """The end of the transaction in progress, until that time has come."""
         self._hangs = False
         self._is_overdue = False
         """Whether the transaction in progress waits only for ``release``."""
@@ -82,6 +85,12 @@ class SimLogWriter:
             self._process.kernel.schedule(0, self._durable, self._process)
         self._hangs = self._is_overdue = False
 
+    def hurry(self) -> None:
+        """Let the transaction in progress end now, however slow the disk was when it began."""
+        if self._due is not None:
+            self._due.cancel()
+            self._due = self._process.kernel.schedule(0, self._durable, self._process)
+
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
         """Queue a write. All writes queued during one transaction are committed in the next."""
         self._queue.append((write, on_done))
@@ -93,12 +102,13 @@ class SimLogWriter:
         kernel, conditions = self._process.kernel, self.conditions
         took_us = spread(self._stream, conditions.write_us_min, conditions.write_us_max)
         took_us = max(took_us, self.stalled_until_us - kernel.now_us)
-        kernel.schedule(took_us, self._durable, self._process)
+        self._due = kernel.schedule(took_us, self._durable, self._process)
         if self.lies:
             self._report(self._writing, None)
 
     def _durable(self) -> None:
         """Commit the transaction in progress, schedule its callbacks and begin the next one."""
+        self._due = None
         if self._hangs:
             self._is_overdue = True
             return
