@@ -62,8 +62,8 @@ MUTANTS: Final = (
         (0,),
         "a server that lacks space cannot stand in for one that has it",
         _HEALTH,
-        "not is_stuck and not is_short_alone(shortage, refusal)",
-        "not is_stuck",
+        " and not is_short_alone(shortage, refusal)",
+        "",
         "rolling-restarts",
     ),
     one(
