@@ -101,11 +101,8 @@ def table() -> str:
         "",
         f"Noticed on slow links (`tests/system/sim/slow_links.py`): {_listed(ON_SLOW_LINKS)}.",
     ]
-    lines += [
-        "",
-        "With slow servers (`sim/slow_servers.py`, `sim/regions.py`, `sim/shared_pauses.py`):"
-        f" {_listed(ON_SLOW_SERVERS)}.",
-    ]
+    files = "`sim/slow_servers.py`, `sim/regions.py`, `sim/shared_pauses.py`"
+    lines += ["", f"With slow servers ({files}): {_listed(ON_SLOW_SERVERS)}."]
     missed = unexplained()
     if missed:
         lines += ["", f"Planted and not noticed by any run yet: {', '.join(missed)}."]

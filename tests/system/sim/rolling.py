@@ -168,12 +168,13 @@ class RollingRestart:
         if fault == "idle-stuck-disk":
             self._pass(max(0, until_us - self._kernel.now_us))
 
-    def hide(self, fault: str, leader: Member, stuck_until_us: int) -> None:
-        """Give the followers one of HIDDEN_FAULTS. A black hole lasts until ``Cluster.repair``."""
+    def hide(self, fault: str, leader: Member, stuck_until_us: int, count: int = 0) -> None:
+        """Give ``count`` followers one of HIDDEN_FAULTS, by default one or two. A black hole lasts
+        until ``Cluster.repair``."""
         self._kernel.emit("nemesis", "hidden", fault)
         followers = [it for it in self._cluster.running() if it is not leader]
         self._stream.shuffle(followers)
-        for member in followers[: self._stream.choice((1, 2))]:
+        for member in followers[: count or self._stream.choice((1, 2))]:
             if fault == "followers-black-hole":
                 for pair in both_ways([member.id], [it.id for it in followers if it is not member]):
                     self._cluster.network.drop_large(*pair, BLACK_HOLE_BYTES)

@@ -214,15 +214,22 @@ def test_leader_rejects_a_removal_if_the_new_quorum_needs_a_stuck_follower(clust
     assert len(leader.node.raft.membership.voters) == 3
 
 
-@pytest.mark.parametrize("fault", rolling.HIDDEN_FAULTS)
+@pytest.mark.parametrize(
+    ("fault", "count"),
+    [("followers-black-hole", 1), ("idle-stuck-disk", 1), ("idle-stuck-disk", 2)],
+)
 @pytest.mark.parametrize("after_s", [1, 3, 5])
-def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(cluster, fault, after_s):
+def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(
+    cluster, fault, count, after_s
+):
     """The cluster is idle, and the fault begins between two periodic disk and link tests. A single
     status would allow a stop that causes an outage.
     """
     leader = next(it for it in cluster.running() if it.leads)
     pass_s(cluster, after_s)
-    rolling.RollingRestart(cluster).hide(fault, leader, cluster.kernel.now_us + 30 * US_PER_S)
+    rolling.RollingRestart(cluster).hide(
+        fault, leader, cluster.kernel.now_us + 30 * US_PER_S, count
+    )
 
     assert rolling.waits_allow(cluster, leader.id, 25_000) == (False, False)
     found = diagnose(views(cluster))
@@ -235,9 +242,13 @@ def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(cluster
             leader.id,
             follower.id,
         }
+    elif count == 2:  # Every commit needs one of the stuck servers, so both keep their clients.
+        assert not unready(cluster)
+        assert found.headline.startswith("writes are stopped")
+        assert found.unfit == positive(leader, "voter_slow") == cluster.members.keys() - {leader.id}
     else:
         assert unready(cluster) == cluster.members.keys() - found.ready != set()
-        assert "to sync its log" in found.reasons[0]
+        assert found.reasons[0].startswith(f"server {min(unready(cluster))}: writes are stalled")
         assert positive(leader, "voter_slow") == unready(cluster)
 
     cluster.repair()
