@@ -171,7 +171,7 @@ _PLANTED: Final[tuple[tuple[str, str, str, tuple[Edit, ...]], ...]] = (
         "needed-leader-steps-down",
         "a leader with a stuck disk stays if the others cannot commit without it",
         "single-server-pause",
-        (Edit("coord.raft.step", " and not raft.disk_is_needed", ""),),
+        (Edit("coord.raft.step", " or raft.disk_is_needed", ""),),
     ),
     (
         "stuck-server-is-always-needed",
