@@ -12,12 +12,13 @@ from coord.model import requests as rq
 from coord.model.fault_tolerance import removed, strength
 from coord.model.features import FEATURE_LEVEL, PINGS_LEVEL
 from coord.node.access import NodeAccess
-from coord.server.http.monitoring import health, metrics
+from coord.server.http.monitoring import metrics
 from tests.support.sampling import sampled
 from tests.system.sim import degrading, rolling
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.plan import Degradation, Knobs, Plan
+from tests.system.sim.rolling import unready
 from tests.system.sim.tuned import in_force
 
 pytestmark = pytest.mark.slow
@@ -29,11 +30,6 @@ def pass_s(cluster, seconds):
 
 def views(cluster):
     return [NodeView.of_status("", it.node.statistics().as_dict()) for it in cluster.running()]
-
-
-def unready(cluster):
-    ready = {it.id for it in cluster.running() if health.report(NodeAccess(it.node))["ready"]}
-    return cluster.members.keys() - ready
 
 
 def positive(member, metric):
@@ -218,15 +214,22 @@ def test_leader_rejects_a_removal_if_the_new_quorum_needs_a_stuck_follower(clust
     assert len(leader.node.raft.membership.voters) == 3
 
 
-@pytest.mark.parametrize("fault", rolling.HIDDEN_FAULTS)
+@pytest.mark.parametrize(
+    ("fault", "count"),
+    [("followers-black-hole", 1), ("idle-stuck-disk", 1), ("idle-stuck-disk", 2)],
+)
 @pytest.mark.parametrize("after_s", [1, 3, 5])
-def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(cluster, fault, after_s):
+def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(
+    cluster, fault, count, after_s
+):
     """The cluster is idle, and the fault begins between two periodic disk and link tests. A single
     status would allow a stop that causes an outage.
     """
     leader = next(it for it in cluster.running() if it.leads)
     pass_s(cluster, after_s)
-    rolling.RollingRestart(cluster).hide(fault, leader, cluster.kernel.now_us + 30 * US_PER_S)
+    rolling.RollingRestart(cluster).hide(
+        fault, leader, cluster.kernel.now_us + 30 * US_PER_S, count
+    )
 
     assert rolling.waits_allow(cluster, leader.id, 25_000) == (False, False)
     found = diagnose(views(cluster))
@@ -239,9 +242,13 @@ def test_status_wait_and_stop_hook_detect_a_fault_that_began_just_before(cluster
             leader.id,
             follower.id,
         }
+    elif count == 2:  # Every commit needs one of the stuck servers, so both keep their clients.
+        assert not unready(cluster)
+        assert found.headline.startswith("writes are stopped")
+        assert found.unfit == positive(leader, "voter_slow") == cluster.members.keys() - {leader.id}
     else:
         assert unready(cluster) == cluster.members.keys() - found.ready != set()
-        assert "to sync its log" in found.reasons[0]
+        assert found.reasons[0].startswith(f"server {min(unready(cluster))}: writes are stalled")
         assert positive(leader, "voter_slow") == unready(cluster)
 
     cluster.repair()
