@@ -305,6 +305,9 @@ class Client:
         MisuseError, for a call from another event loop. In a forked child, the call leaves the
         parent's session open.
 
+        ``close`` does not wait for a leader's work, or any other block or function under a hold.
+        Another process can take over while that work still runs, so stop the work first.
+
         A hold can outlast its block if the block left code running on other threads. ``close``
         first waits for that code, as leaving the client's ``async with`` block does.
         """

@@ -194,6 +194,9 @@ def connect(
 ) -> SyncClient:
     """Create a blocking client. Use it with ``with``, or call ``start()`` and ``close()``.
 
+    ``close()`` does not wait for a leader's work, or any other block or function under a hold. Stop
+    that work first, or use ``with``, whose end tells the work to stop and waits for it.
+
     ``hosts`` lists servers and an optional chroot: "h1:2181,h2:2181/app". The default is the
     environment variable COORD_HOSTS, or else 127.0.0.1:2181.
 
@@ -306,6 +309,9 @@ class SyncClient:
 
     def close(self) -> None:
         """Close the session and disconnect, then wait up to 5 s for pending callbacks.
+
+        ``close`` does not wait for a leader's work, or any other block or function under a hold.
+        Another process can take over while that work still runs, so stop the work first.
 
         Callbacks and signal handlers may call this. Does nothing in a forked child. A lock can
         outlast its ``with`` block if the block left code running on other threads. ``close`` then
