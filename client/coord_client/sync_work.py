@@ -299,6 +299,9 @@ class SyncPartitioner:
         A name is added when its work raises, and stays while the partition is offered to others. It
         is removed when a run returns or has lasted 30 seconds, or within a minute after rebalancing
         has moved the partition.
+
+        Use it for an alert or a metric, and not for a liveness or readiness probe. A brief outage
+        of a shared database would fail that probe on all members at once.
         """
         return self._background.read_or(lambda: self._inner.failing, frozenset())
 

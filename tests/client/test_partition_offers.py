@@ -170,6 +170,23 @@ async def test_old_failures_do_not_count_when_a_member_gets_a_feed_back(cluster)
 
 
 @fast_in_virtual_time
+async def test_an_error_every_few_minutes_moves_no_feed(cluster):
+    """Such errors once counted as one endless failure, so healthy feeds moved back and forth."""
+    async with crawlers(cluster, *"abc", options={}) as group:
+        await asyncio.sleep(2)
+        owners = dict(group.working)
+        for _ in range(4):
+            for identity in "abc":
+                group.fall_sick(identity)
+            await asyncio.sleep(0.1)
+            group.broken.clear()
+            await asyncio.sleep(35)
+            assert group.working == owners
+            assert not any(member.failing for member in group.members.values())
+            await asyncio.sleep(205)
+
+
+@fast_in_virtual_time
 async def test_connection_error_between_two_distant_failures_does_not_cause_an_offer(cluster):
     """If each restart kept the first failure on record, the two would count as one long period of
     failure.
@@ -319,7 +336,7 @@ async def test_offer_survives_a_session_expiry(cluster):
 
 @pytest.mark.parametrize(
     ("error", "after_s", "moves"),
-    [(OSError(), 45, True), (OSError(), 700, False), (errors.OverloadedError("busy"), 0, False)],
+    [(OSError(), 25, True), (OSError(), 35, False), (errors.OverloadedError("busy"), 0, False)],
     ids=["slow failures", "rare failures", "outage"],
 )
 @fast_in_virtual_time

@@ -59,14 +59,15 @@ class Offers:
         return frozenset(name for name, end_s in self._failing_until_s.items() if now_s < end_s)
 
     def note_start(self, name: str) -> None:
-        """Handle the start of a run. If it lasts, the partition's failures are forgotten."""
+        """Handle the start of a run. If it lasts STEADY_TERM_MS, the failures are forgotten."""
         now_s = self._now_s()
+        steady_s = now_s + STEADY_TERM_MS / 1_000
         if now_s < self._failing_until_s.get(name, -math.inf):
-            self._failing_until_s[name] = now_s + STEADY_TERM_MS / 1_000
+            self._failing_until_s[name] = steady_s
         # Only the first start counts. Later ones follow a rebalancing or an outage of the cluster.
         failures = self._failures.get(name)
         if failures and not failures.is_restarted and now_s < failures.forget_at_s:
-            failures.forget_at_s, failures.is_restarted = now_s + self.after_s, True
+            failures.forget_at_s, failures.is_restarted = steady_s, True
 
     def note_failure(self, name: str, *, may_offer: bool) -> int:
         """Handle failed work. Return for how many seconds the partition is now offered, or 0."""
@@ -86,7 +87,7 @@ class Offers:
             self._on_change()
         # This limit applies if no run follows, because the partition has moved. Without it, the
         # first failure after the partition's return would cause an offer.
-        failures.forget_at_s = now_s + offer_s + max(self.after_s, _RESTART_S)
+        failures.forget_at_s = now_s + offer_s + _RESTART_S
         failures.is_restarted = False
         return offer_s
 

@@ -124,8 +124,9 @@ class Partitioner:
     :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     :param offer_after_s: For how many seconds a partition must keep failing before
         :meth:`run_forever` offers it to the other members. None means never. The time counts from
-        the first failure, which is forgotten once a run returns or has lasted this long. Errors
-        that indicate an outage of the coord cluster do not count.
+        the first failure, which is forgotten once a run returns or has lasted 30 seconds. Work that
+        takes longer than that to fail is therefore never offered. Errors that indicate an outage of
+        the coord cluster do not count.
     """
 
     KIND = "partitioner"
@@ -210,6 +211,9 @@ class Partitioner:
         A name is added when its work raises, and stays while the partition is offered to others. It
         is removed when a run returns or has lasted 30 seconds, or within a minute after rebalancing
         has moved the partition.
+
+        Use it for an alert or a metric, and not for a liveness or readiness probe. A brief outage
+        of a shared database would fail that probe on all members at once.
         """
         self._client.check_process()
         return self._offers.failing if self._is_running else frozenset()
