@@ -16,6 +16,7 @@ from coord_client._runtime.log import log, repr_like
 from coord_client.arguments import check_function
 from coord_client.client import Client
 from coord_client.recipes import Barrier, DoubleBarrier
+from coord_client.recipes.batches import checked_batch
 from coord_client.recipes.counter import Counter
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.mistakes import call_work
@@ -221,6 +222,27 @@ class SyncWorkQueue(Cancellable):
         the item was added at most once.
         """
         put = self._inner.put(data, priority=priority, delay_s=delay_s, timeout_s=timeout_s)
+        return self._background.run(put)
+
+    def put_all(
+        self,
+        items: Iterable[bytes],
+        txn: Operations | None = None,
+        *,
+        priority: int = PRIORITY,
+        delay_s: float = 0.0,
+        timeout_s: float | None = None,
+    ) -> list[str]:
+        """Add all items or none, in order and in one commit, and return their ids.
+
+        ``txn``, an uncommitted transaction, is committed atomically with the items, even if there
+        are none. A failed guard in it raises GuardError. After an error that is not ``definite``,
+        both were committed at most once. :meth:`WorkQueue.put_all` has the limits and other errors.
+        """
+        values = checked_batch(items, txn)  # Not on the event loop: the iterable may block.
+        put = self._inner.put_all(
+            values, txn, priority=priority, delay_s=delay_s, timeout_s=timeout_s
+        )
         return self._background.run(put)
 
     def get(self, timeout_s: float | None = None) -> SyncJob:

@@ -56,7 +56,7 @@ class Operations:
         self.results: list[Result] | None = None
         """The result of each operation, once a commit succeeds."""
         self.was_tried = False
-        """Whether a commit or a job's ``ack`` was attempted."""
+        """Whether a commit, a job's ``ack`` or a queue's ``put_all`` was attempted."""
         self._has_raised = False
 
     def __del__(self) -> None:

@@ -17,6 +17,9 @@ them."""
 RECIPE_PATH: Final = Acl(READ | CREATE | DELETE, SCHEME, CREATORS)
 """The rule for a recipe's path. Identities with CREATE on the parent may read the path, and create
 and delete its children."""
+INHERITING_MAX: Final = 2
+"""Only this many operations at the end of a transaction can inherit, which limits its ACL lookups.
+ACL validation refuses ``inherit`` anywhere else."""
 
 
 def is_exact_copy(visible: tuple[Acl, ...], rule: Acl) -> bool:

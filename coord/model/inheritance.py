@@ -10,7 +10,7 @@ holds ordinary ACLs only.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final
+from typing import Any
 
 from coord.model import requests as rq
 from coord.model.acl import (
@@ -28,13 +28,9 @@ from coord.model.acl import (
 )
 from coord.model.authorization import TreeView, acl_allows, role_allows
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
-from coord.model.inherit_rules import CALLER, CREATORS, RECIPE_PATH, SCHEME
+from coord.model.inherit_rules import CALLER, CREATORS, INHERITING_MAX, RECIPE_PATH, SCHEME
 from coord.model.paths import check_path, parent_of
 from coord.model.steps import to_end
-
-INHERITING_MAX: Final = 2
-"""Only this many operations at the end of a transaction can inherit, which limits its ACL lookups.
-ACL validation refuses ``inherit`` anywhere else."""
 
 
 def inheriting(request: Any) -> list[int]:

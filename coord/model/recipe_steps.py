@@ -76,6 +76,8 @@ NAMES_PER_STEP: Final = 1_000
 
 TakeTurn = Callable[[int], Awaitable[None]]
 """Lets the event loop run other work. The argument is how many child names are processed next."""
+Commit = Callable[[tuple[rq.Operation, ...]], Awaitable[tuple[Any, ...]]]
+"""Commits operations atomically, as :meth:`RecipeSteps.commit` does."""
 
 
 class Channel(Protocol):
@@ -380,29 +382,66 @@ class RecipeSteps:
         If the znode inherits its ACL, the caller also gets the permissions in ``needs``. Znodes
         that ``before`` creates get the same ACL. Raises the error of the operation that failed.
         """
+        (created,) = await self.create_all_below(name, [data], mode, before, needs)
+        return created
+
+    async def create_all_below(
+        self,
+        name: str,
+        values: Sequence[bytes],
+        mode: CreateMode,
+        before: Sequence[rq.Operation],
+        needs: int = READ,
+        commit: Commit | None = None,
+    ) -> list[tuple[str, Stat]]:
+        """Like ``create_below``, with one znode for each value. Several need a sequential mode.
+
+        ``commit`` replaces the method of that name, so that a caller can extend the transaction.
+        """
         target = join(self.path, name)
         rule = Acl(needs, inherit_rules.SCHEME, inherit_rules.CALLER)
+        operations = (*before, *(rq.Create(target, data, OPEN, mode, 0) for data in values))
 
         def send(acl: tuple[Acl, ...]) -> Awaitable[tuple[Any, ...]]:
-            operations = (*before, rq.Create(target, data, acl, mode, 0))
             filled = (
                 op._replace(acl=acl) if isinstance(op, rq.Create) else op for op in operations
             )
-            return self.channel.write(rq.Multi(tuple(filled)))
+            return (commit or self.commit)(tuple(filled))
 
-        # Only the last two operations can have a rule, and each inherits from its own parent.
+        # Only the last operations can have a rule, and each inherits from its own parent.
         parent = parent_of(target)
-        sends_rule = self._sends_rules and all(
-            at == len(before) - 1 and parent_of(op.path) == parent
-            for at, op in enumerate(before)
+        if self._acl is None and len(values) > inherit_rules.INHERITING_MAX:
+            results = await send(await self._copied(parent))
+        elif self._sends_rules and all(
+            at >= len(operations) - inherit_rules.INHERITING_MAX and parent_of(op.path) == parent
+            for at, op in enumerate(operations)
             if isinstance(op, rq.Create)
-        )
+        ):
+            results = await send((rule,))
+        else:
+            results = await self.with_acl(send, parent, rule)
+        return [(path, Stat.unpack(stat)) for _, path, stat in results[len(before) :]]
+
+    async def commit(self, operations: tuple[rq.Operation, ...]) -> tuple[Any, ...]:
+        """Commit a transaction and return its results. Raises the failed operation's error."""
         try:
-            results = await (send((rule,)) if sends_rule else self.with_acl(send, parent, rule))
+            return await self.channel.write(rq.Multi(operations))
         except TransactionError as error:
             raise cause_of(error) from None
-        _, path, stat = results[-1]
-        return path, Stat.unpack(stat)
+
+    async def _copied(self, parent: str) -> tuple[Acl, ...]:
+        """Return the ACL of ``parent``, for more new children than can have a rule.
+
+        Raises NoAuthError if the caller cannot copy it. Any other ACL would expose the children, or
+        hide them from the recipe's other users.
+        """
+        rule = Acl(0, inherit_rules.SCHEME, inherit_rules.CALLER)
+        if (acl := await self._inherited(parent, rule)) == (rule,):
+            raise NoAuthError(
+                f"cannot copy the ACL of {parent} to a batch of znodes; give the {self._kind} an "
+                "acl, or grant this client ADMIN there so that it can read the whole ACL"
+            )
+        return acl
 
     async def _create_if(
         self, conditions: Sequence[rq.Operation], znodes: list[tuple[str, int]], data: bytes

@@ -1,4 +1,4 @@
-"""The znodes of a work queue and the steps that add an item, for the client and the HTTP API.
+"""The znodes of a work queue and the steps that add items, for the client and the HTTP API.
 
 A queue has the children ``items``, ``claims`` and, once an item has used up its attempts, ``dead``.
 """
@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 
 from coord.model import requests as rq
 from coord.model.acl import READ_ONLY
-from coord.model.errors import CompareError, NodeExistsError, TransactionError
+from coord.model.errors import CompareError, NodeExistsError
 from coord.model.paths import join, name_of
-from coord.model.recipe_steps import RecipeSteps, cause_of
+from coord.model.recipe_steps import Commit, RecipeSteps
 from coord.model.recipes import MARK_PREFIX
 from coord.model.znode import CreateMode, Stat
 
@@ -53,22 +53,26 @@ def letter_of(path: str, data: bytes, stat: Stat) -> DeadLetter:
     return DeadLetter(item, data, int(item[:3]), int(attempts), stat.ctime_ms, path)
 
 
-async def add_item(
+async def add_items(
     queue: RecipeSteps,
-    data: bytes,
+    values: Sequence[bytes],
     priority: int,
     due_ms: int | None,
     before: Sequence[rq.Operation],
-) -> str:
-    """Create an item, in one transaction with the operations ``before``, and return its id."""
+    commit: Commit | None = None,
+) -> list[str]:
+    """Create items in order, in one transaction with the operations ``before``; return their ids.
+
+    ``commit`` is as in :meth:`RecipeSteps.create_all_below`.
+    """
     when = "now" if due_ms is None else f"at{due_ms:014d}"
     prefix = f"items/{priority:03d}-{when}-"
     mode, skip = CreateMode.PERSISTENT_SEQUENTIAL, 1
     while True:
         with contextlib.suppress(NodeExistsError):
-            path, _ = await queue.create_below(prefix, data, mode, before)
-            return name_of(path)
-        # The name is taken, for example by an item that a revert restored. A failed create does not
+            created = await queue.create_all_below(prefix, values, mode, before, commit=commit)
+            return [name_of(path) for path, _ in created]
+        # A name is taken, for example by an item that a revert restored. A failed create does not
         # advance the sequence counter, so advance it before retrying.
         await _skip_numbers(queue, skip)
         skip = min(2 * skip, _SKIPPED_NUMBERS_MAX)
@@ -77,10 +81,7 @@ async def add_item(
 async def _skip_numbers(queue: RecipeSteps, count: int) -> None:
     probe = join(queue.path, "items/counter")
     pair = (rq.Create(probe, b"", READ_ONLY, CreateMode.PERSISTENT, 0), rq.Delete(probe, -1))
-    try:
-        await queue.channel.write(rq.Multi(pair * count))
-    except TransactionError as error:
-        raise cause_of(error) from None
+    await queue.commit(pair * count)
 
 
 async def requeue(queue: RecipeSteps, letter: DeadLetter) -> str | None:
@@ -88,5 +89,6 @@ async def requeue(queue: RecipeSteps, letter: DeadLetter) -> str | None:
     path = join(queue.path, f"dead/{name_of(letter.path)}")
     removal = (rq.Compare(path, "exists", "=", True), rq.Delete(path, -1))
     with contextlib.suppress(CompareError):
-        return await add_item(queue, letter.data, letter.priority, None, removal)
+        (item,) = await add_items(queue, [letter.data], letter.priority, None, removal)
+        return item
     return None

@@ -38,6 +38,7 @@ ARGUMENTS = {
     "address": "web-1",
     "fn": bytes,
     "healthy": False,
+    "items": [b"a"],
     "letter": recipes.DeadLetter("100-1", b"", 100, 1, 0, "/p/dead/100-1.1.1"),
     "path": "/p",
     "paths": ["/p", "/q"],

@@ -60,6 +60,16 @@ async def test_queue_put_is_retried_only_if_it_was_certainly_not_applied(cluster
         assert await queue.size() == 3
 
 
+@in_virtual_time
+async def test_queue_batch_with_an_unknown_outcome_is_not_retried(cluster):
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"first")
+        txn = client.transaction().check("/q")
+        await assert_in_doubt(cluster, client, queue.put_all([b"a", b"b", b"c"], txn))
+        assert await queue.size() == 4
+
+
 @pytest.mark.parametrize(("method", "size"), [("ack", 0), ("retry", 1)])
 @in_virtual_time
 async def test_ack_or_retry_with_an_unknown_outcome_does_not_raise_guard_error(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
 from types import TracebackType
 from typing import Final
@@ -25,13 +25,14 @@ from coord.model.errors import (
     NodeExistsError,
     NoNodeError,
     SessionExpiredError,
+    TooLargeError,
     TransactionError,
 )
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.paths import name_of
-from coord.model.recipe_steps import cause_of
+from coord.model.recipe_steps import Commit, cause_of
 from coord.model.types import ReadLevel
-from coord.model.work_queues import FEW_ITEMS, ITEM, WORK_QUEUE, DeadLetter, add_item, requeue
+from coord.model.work_queues import FEW_ITEMS, ITEM, WORK_QUEUE, DeadLetter, add_items, requeue
 from coord_client._holds.cache_waits import naming_copies
 from coord_client._holds.work import is_shutdown
 from coord_client._runtime.log import repr_of
@@ -40,6 +41,7 @@ from coord_client.arguments import checked_data
 from coord_client.client import Client
 from coord_client.defaults import BACKOFF_S
 from coord_client.operations import Kind
+from coord_client.recipes.batches import checked_batch, commit_with, too_large
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold, release_on_exit
@@ -75,11 +77,16 @@ def _check_delay(delay_s: object, name: str = "delay_s") -> None:
         raise BadArgumentsError(f"{name} must be between 0 and {DELAY_S_MAX}, not {delay_s!r}")
 
 
-async def _add_item(
-    queue: Directory, data: bytes, priority: int, delay_s: float, *before: rq.Operation
-) -> str:
+async def _add_items(
+    queue: Directory,
+    values: Sequence[bytes],
+    priority: int,
+    delay_s: float,
+    *before: rq.Operation,
+    commit: Commit | None = None,
+) -> list[str]:
     due_ms = await _cluster_time_ms(queue) + math.ceil(delay_s * 1_000) if delay_s else None
-    return await add_item(queue.steps(), data, priority, due_ms, queue.on_server(before))
+    return await add_items(queue.steps(), values, priority, due_ms, queue.on_server(before), commit)
 
 
 class Job(Hold):
@@ -159,9 +166,9 @@ class Job(Hold):
         """
         _check_delay(delay_s)
         async with self._settling("retry", timeout_s) as removal:
-            add = partial(_add_item, self._queue, self.data, self.priority, delay_s, *removal)
+            add = partial(_add_items, self._queue, [self.data], self.priority, delay_s, *removal)
             try:
-                return await self._delivery.settle(lambda extra: add(*extra))
+                return (await self._delivery.settle(lambda extra: add(*extra)))[0]
             except NoNodeError:
                 raise GuardError(f"job {self.id} of {self._queue.path} was deleted") from None
 
@@ -333,10 +340,55 @@ class WorkQueue:
             delivered.
         :param timeout_s: The time limit in seconds. None means the client's default.
         """
-        data = checked_data(data)
+        (item,) = await self._put([checked_data(data)], None, priority, delay_s, timeout_s)
+        return item
+
+    async def put_all(
+        self,
+        items: Iterable[bytes],
+        txn: Operations | None = None,
+        *,
+        priority: int = PRIORITY,
+        delay_s: float = 0.0,
+        timeout_s: float | None = None,
+    ) -> list[str]:
+        """Add all items or none, in order and in one commit, and return their ids.
+
+        If the call is cancelled or its error is not ``definite``, the items and ``txn`` are
+        committed together at most once. Raises TooLargeError unless they fit in one transaction:
+        1,000 operations, of which each item is one, and 1 MiB including the paths.
+
+        Without the queue's ``acl``, a batch of more than two items needs to read the queue's ACL.
+        If that has ``digest`` entries, this takes ADMIN permission, or NoAuthError is raised.
+
+        :param items: The content of each item. If there are none, ``txn`` is still committed.
+        :param txn: An uncommitted transaction, which is committed atomically with the items. A
+            failed guard in it raises GuardError, and any other failed operation TransactionError.
+        :param priority: From 0 to 999, for all items. A lower number is delivered first.
+        :param delay_s: How many seconds pass, by the cluster's clock, before the items can be
+            delivered.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
+        values = checked_batch(items, txn)
+        commit = None if txn is None else commit_with(self._client, txn)
+        try:
+            return await self._put(values, commit, priority, delay_s, timeout_s)
+        except TooLargeError as error:
+            raise too_large(error) from None
+
+    async def _put(
+        self,
+        values: Sequence[bytes],
+        commit: Commit | None,
+        priority: int,
+        delay_s: float,
+        timeout_s: float | None,
+    ) -> list[str]:
         priority = checked_int("priority", priority, 0, PRIORITY_MAX)
         _check_delay(delay_s)
-        add = partial(_add_item, self._dir, data, priority, delay_s)
+        if not values and commit is None:
+            return []
+        add = partial(_add_items, self._dir, values, priority, delay_s, commit=commit)
         async with self._dir.timeout("put to", timeout_s, definite=False):
             return await self._dir.run(add, at_most_once=True)
 

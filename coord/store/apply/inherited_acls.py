@@ -12,8 +12,8 @@ from coord.model import requests
 from coord.model.acl import UNPACED_BYTES_MAX, Acl, load_in_steps
 from coord.model.acl_validation import resolve_acl_in_steps
 from coord.model.errors import NoNodeError
-from coord.model.inherit_rules import SCHEME
-from coord.model.inheritance import INHERITING_MAX, inherited_acl, source_of
+from coord.model.inherit_rules import INHERITING_MAX, SCHEME
+from coord.model.inheritance import inherited_acl, source_of
 from coord.model.steps import Steps
 from coord.store.apply.tree import Tree
 from coord.store.tables.znode_record import packed_acl_of
