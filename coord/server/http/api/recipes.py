@@ -76,6 +76,7 @@ DECODED_BYTES: Final = 100 * ENTRY_BYTES
 """How many bytes of service members to decode before yielding to other work. A member counts as
 ENTRY_BYTES plus an eighth of its value's size."""
 WAIT_MS_MAX: Final = 60_000
+PARTITIONER: Final = "partitioner"
 
 
 # --- reading recipes ----------------------------------------------------------------------------
@@ -319,6 +320,20 @@ async def require_recipe(caller: Caller, path: str, kind: Kind) -> None:
         raise NoNodeError(f"no {kind.noun} exists at {path}")
 
 
+async def _list_services(call: Call) -> web.StreamResponse:
+    if call.query.is_set("partitioners", default=True):
+        return await _listed(call, SERVICE)
+    return await _listed(call, SERVICE._replace(describe=_group_outside_partitioner))
+
+
+def _group_outside_partitioner(look: Look, path: str) -> Steps[dict[str, Any] | None]:
+    """Describe a group, unless it holds the workers of a partitioner that the caller may read."""
+    parent = (yield from look.read(parent_of(path))) if name_of(path) == "members" else None
+    if parent and parent[0] == MARK_PREFIX + PARTITIONER.encode():
+        return None
+    return (yield from look.group(path))
+
+
 async def _one(call: Call, kind: Kind) -> web.StreamResponse:
     if kind.has_values:
         call.discloses(Disclosure(values_under=[call.path]))
@@ -557,10 +572,18 @@ def _lock_endpoints(kind: str) -> tuple[Endpoint, ...]:
     )
 
 
+_SERVICES, _ONE_SERVICE = read_endpoints(SERVICE, "Get a service's members")
+
 ENDPOINTS: Final = (
     *_lock_endpoints("lock"),
     *_lock_endpoints("election"),
-    *read_endpoints(SERVICE, "Get a service's members"),
+    _SERVICES._replace(
+        handler=_list_services,
+        query={**_QUERY, "partitioners": FLAG},
+        notes="The workers of a partitioner form a group, which is listed too unless"
+        " `partitioners` is false. `/v1/partitioners` shows them with their partitions.",
+    ),
+    _ONE_SERVICE,
     Endpoint(
         "POST",
         "/v1/services/{path}",

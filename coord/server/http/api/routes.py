@@ -19,6 +19,7 @@ from coord.server.http.api import (
     listings,
     login,
     nodes,
+    partitioners,
     queues,
     recipes,
     revert,
@@ -56,6 +57,7 @@ ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *drains.ENDPOINTS,
     *shared_locks.ENDPOINTS,
     *queues.ENDPOINTS,
+    *partitioners.ENDPOINTS,
     *cluster.ENDPOINTS,
     *backup.ENDPOINTS,
 )

@@ -72,6 +72,7 @@ RECIPES = {
     "dead-letters": "work queue",
     "shared-locks": "semaphore of 1",
     "drains": "group",
+    "partitioners": "partitioner",
 }
 """For these routes, the kind of the recipe at /top/vault/<route>."""
 OWN = "/top/own"

@@ -1,4 +1,4 @@
-"""Joining a recipe and listing ended sessions yield to the event loop after bounded work."""
+"""Handlers of recipes and ended sessions yield to the event loop after bounded work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from coord.model import requests as rq
 from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
 from coord.node.access import NodeAccess
-from coord.server.http.api import sessions
+from coord.server.http.api import recipes, sessions
+from coord.server.http.common import waiting
 from coord.server.http.context.calls import Call
 from tests.support.node.single import create
 
@@ -60,6 +61,18 @@ async def test_joining_a_recipe_checks_the_existing_children_in_batches(
     client.call(create("/r/lock-0000000001"))
     refused = await api.refused("POST", url, body, headers=await api.lease())
     assert "Curator" in str(refused.json)
+
+
+async def test_the_owners_of_a_large_partitioner_are_read_in_batches(api, monkeypatch):
+    owners = [create(f"/p/owners/{n}")._replace(mode=CreateMode.EPHEMERAL) for n in range(500)]
+    fixed = create("/p", b"coord recipe partitioner"), create("/p/owners")
+    assert api.single.client().call(rq.Multi((*fixed, *owners))).code == 0
+    steps = _steps(monkeypatch, (waiting, "take_turn"), [(recipes.Look, "child")], lambda _: 1)
+
+    found = await api.get("/v1/partitioners/p")
+
+    assert len(found["partitions"]) == sum(steps) == 500
+    assert max(steps) <= 100
 
 
 async def test_readers_and_writers_are_ordered_by_sequence_number_across_batches():

@@ -337,7 +337,7 @@ def test_a_scan_keeps_the_updates_that_arrive_meanwhile(visit, root):
     second_page = next_of(page, held)
     with root.lock("/app/000", b"new"):
         row(page, "/app/000").get_by_text("new").wait_for()
-        assert page.get_by_text("none so far").count() == 4
+        assert page.get_by_text("none so far").count() == 5
         second_page.continue_()
         page.get_by_text("created with coord's recipes").wait_for()
         assert page.get_by_text("none so far").count() == 0

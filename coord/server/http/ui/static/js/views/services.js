@@ -5,10 +5,11 @@ import { app } from "/page/js/app.js";
 import { empty, panel } from "/page/js/controls.js";
 import { debounced, h, keepFocus, replace, setText } from "/page/js/dom.js";
 import { count } from "/page/js/format.js";
-import { escaped } from "/page/js/paths.js";
+import { escaped, join } from "/page/js/paths.js";
 import { Filter } from "/page/js/recipes/filter.js";
 import { servicesPanel } from "/page/js/recipes/instances.js";
 import { electionsPanel, locksPanel, sharedLocksPanel } from "/page/js/recipes/locks.js";
+import { partitionersPanel } from "/page/js/recipes/partitioners.js";
 import { focusRowButton, SHOWN_MAX } from "/page/js/recipes/parts.js";
 import { queuesPanel } from "/page/js/recipes/queues.js";
 
@@ -18,6 +19,7 @@ const KINDS = {
   locks: ["Locks", locksPanel],
   "shared-locks": ["Semaphores and read-write locks", sharedLocksPanel],
   queues: ["Work queues", queuesPanel],
+  partitioners: ["Partitioners", partitionersPanel],
   services: ["Services", servicesPanel],
 };
 const PAGE = 100;
@@ -58,6 +60,8 @@ export class ServicesView {
     this.followed = [];
     this.changed = new Set();
     this.expanded = new Set();
+    /** By path, the page that each expanded partitioner shows. */
+    this.pages = new Map();
     /** By path, the actions that the user may take on each service. */
     this.allowed = new Map();
     this.renewSoon = debounced(PAUSE_MS, () => this.renew());
@@ -94,10 +98,11 @@ export class ServicesView {
   /** Scans for one kind of recipe, page by page. Returns whether it reached the end. */
   async scanKind(kind, visit) {
     const seen = [];
+    const only = kind === "services" ? { partitioners: "false" } : {};
     let after;
     let passed = 0;
     do {
-      const page = await visit.get(`/v1/${kind}`, { limit: PAGE, after });
+      const page = await visit.get(`/v1/${kind}`, { limit: PAGE, after, ...only });
       const services = page.services?.map((it) => it.path) ?? [];
       for (const [at, actions] of (await readActions(services, visit)).entries()) this.allowed.set(services[at], actions);
       for (const entry of page[kind.replace("-", "_")]) {
@@ -126,7 +131,7 @@ export class ServicesView {
   setFilter(text) {
     this.filter = new Filter(text);
     this.draw();
-    if (this.isShown && !(this.isComplete && this.followed.length === this.paths().length)) this.scan();
+    if (this.isShown && !(this.isComplete && this.isFollowed(this.paths()))) this.scan();
   }
 
   paths() {
@@ -142,18 +147,29 @@ export class ServicesView {
   }
 
   /**
-   * Subscribes to the recipes' paths, displayed ones first. That covers all changes: contenders and
-   * members are children of the path, and a queue's items change the stat of one of its children.
+   * The directories that report all changes of a recipe. Contenders and members are children of its
+   * path, and items and owners change the stat of one of its children. A worker's new list of
+   * partitions does neither.
    */
-  follow() {
-    if (!this.isShown) return;
-    this.followed = app.live.follow([...new Set([...this.shownPaths(), ...this.paths()])].slice(0, FOLLOWED_MAX));
+  directoriesOf(path) {
+    return this.found.get("partitioners").has(path) ? [path, join(path, "members")] : [path];
   }
 
-  onChanges(paths) {
+  isFollowed(paths) {
+    return paths.flatMap((path) => this.directoriesOf(path)).every((it) => this.followed.includes(it));
+  }
+
+  /** Subscribes to the recipes' changes, displayed ones first. */
+  follow() {
     if (!this.isShown) return;
-    for (const path of paths)
-      if ([...this.found.values()].some((entries) => entries.has(path))) this.changed.add(path);
+    const directories = [...this.shownPaths(), ...this.paths()].flatMap((path) => this.directoriesOf(path));
+    this.followed = app.live.follow([...new Set(directories)].slice(0, FOLLOWED_MAX));
+  }
+
+  onChanges(directories) {
+    if (!this.isShown) return;
+    for (const path of this.paths())
+      if (this.directoriesOf(path).some((it) => directories.includes(it))) this.changed.add(path);
     if (this.changed.size) this.renewSoon();
   }
 
@@ -196,12 +212,20 @@ export class ServicesView {
   status() {
     if (this.scanProblem) return this.scanProblem.message;
     if (this.renewProblem) return `Some rows are out of date: ${this.renewProblem.message}`;
-    if (this.shownPaths().every((path) => this.followed.includes(path))) return "created with coord's recipes";
-    return `Only the first ${count(this.followed.length)} update live. Filter to follow others.`;
+    if (this.isFollowed(this.shownPaths())) return "created with coord's recipes";
+    const live = this.shownPaths().filter((path) => this.isFollowed([path]));
+    return `Only the first ${count(live.length)} update live. Filter to follow others.`;
   }
 
   toggle(path) {
     if (!this.expanded.delete(path)) this.expanded.add(path);
+    this.draw();
+  }
+
+  /** Shows a page of a partitioner, or only its first rows if `page` is null. */
+  turn(path, page) {
+    if (page === null) this.pages.delete(path);
+    else this.pages.set(path, page);
     this.draw();
   }
 
@@ -212,6 +236,8 @@ export class ServicesView {
       expanded: this.expanded,
       allowed: this.allowed,
       toggle: (path) => this.toggle(path),
+      pages: this.pages,
+      turn: (path, page) => this.turn(path, page),
       // The effect of an action must show even if the feed has no room for its recipe.
       renew: (path) => this.onChanges([path]),
     };
