@@ -69,10 +69,14 @@ def track(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(given=frozenset())
 
 
-def _path(text: str) -> Path:
+def _name(text: str) -> str:
     if not text:
         raise argparse.ArgumentTypeError("it is empty; is a shell variable unset?")
-    return Path(text)
+    return text
+
+
+def _path(text: str) -> Path:
+    return Path(_name(text))
 
 
 def _default_out() -> Path:
@@ -150,6 +154,9 @@ def add_run(parser: argparse.ArgumentParser) -> None:
         help="test copies of this shell command instead of a workload; it must connect to"
         " $COORD_HOSTS or $COORD_HTTP_HOSTS and report its work, as with"
         " coord_client.ExclusiveWork")  # fmt: skip
+    add("--app-work", action="append", type=_name, default=[], metavar="NAME",
+        help="name of work that must go on for the whole run; repeatable. Faults and the test of"
+        " fencing aim at the first name, and other work may end at any time")  # fmt: skip
     add("--copies", type=lambda text: count(text, 2, COPIES_MAX), default=USUAL.copies,
         metavar="N", help="number of copies (default: %(default)s)")  # fmt: skip
     add("--app-timeout", dest="app_timeout_s", type=_duration, default=USUAL.app_timeout_s,

@@ -150,6 +150,8 @@ def format_verdict(
         figures = ", ".join(f"{value:,} {name}" for name, value in judgement.figures.items())
         lines.append(f"  {judgement.checker}: {judgement.summary}{figures and f' ({figures})'}")
         lines += [f"    inconclusive: {reason}" for reason in judgement.reasons]
+        if verdict is not Verdict.VALID:  # The conclusion of a valid history includes the notes.
+            lines += [f"    {note}" for note in judgement.notes]
     if sum(judgement.found for judgement in judgements) > 1:
         lines.append("Use --json to list the other violations.")
     return "\n".join(map(escaped, lines)) + "\n"

@@ -53,6 +53,7 @@ test was inconclusive), 4 the cluster could not be started, 130 interrupted."""
 EXAMPLES: Final = f"""\
 examples:
   jepsen-lite run --app ./service.py --copies 3
+  jepsen-lite run --app ./service.py --app-work billing --require-fencing
   jepsen-lite run --workload register --faults kill:leader,partition --time 30
   jepsen-lite run --workload lock --faults pause:leader,clock-drift --nodes 5 --seed 7
   jepsen-lite run --workload register --hosts db1:2181,db2:2181,db3:2181
@@ -78,6 +79,7 @@ def say(text: str) -> None:
 def settings_of(options: argparse.Namespace, workload: str, faults: Sequence[str]) -> Settings:
     names = {field.name for field in dataclasses.fields(Settings)}
     values = {name: value for name, value in vars(options).items() if name in names}
+    values["app_work"] = tuple(dict.fromkeys(values.get("app_work", ())))
     server = dict(options.server)
     return Settings(**{**values, "workload": workload, "faults": tuple(faults), "server": server})
 
@@ -89,6 +91,8 @@ def _run(options: argparse.Namespace) -> int:
     arguments.refuse(options, "without --app", "--copies", "--app-timeout")
     if options.require_fencing:
         raise UsageError("--require-fencing cannot be used without --app")
+    if options.app_work:
+        raise UsageError("--app-work cannot be used without --app")
     if on_copies := app_faults.select(faults):
         raise UsageError(f"fault {on_copies[0]} needs --app")
     arguments.resolve_cluster(options)

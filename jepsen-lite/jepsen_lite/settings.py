@@ -69,6 +69,8 @@ class Settings:
     """Whether a run of ``app`` needs at least one refused stale write in order to pass."""
     search_limit: int = SEARCH_LIMIT
     """The most steps that the linearizability search may take for one key."""
+    app_work: tuple[str, ...] = ()
+    """The names of the work of ``app`` that must go on for the whole run."""
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
@@ -84,7 +86,7 @@ class Settings:
     def command(self) -> str:
         """The command line that repeats this run."""
         subject = ["--app", self.app] if self.app else ["--workload", self.workload]
-        argv = ["jepsen-lite", "run", *subject]
+        argv = ["jepsen-lite", "run", *subject, *(f"--app-work={name}" for name in self.app_work)]
         defaults = Settings(self.workload)
         if self.faults:
             argv += ["--faults", ",".join(self.faults)]

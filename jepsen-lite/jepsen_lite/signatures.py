@@ -104,6 +104,7 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
     # - leftover: a child with this command line outlived the program after SIGTERM.
     # - stall: the copy or jepsen-lite itself was stalled for this many seconds.
     # - idle: the copy did not lead again within this many seconds.
+    # - overdue: the work on this key did not resume within this many seconds.
     # - remove: the copy was killed to let another lead.
     # - clock: clock faults may follow.
     # - healed, stop: the start and the end of the final wait for work.
@@ -173,6 +174,7 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
 
 _LOCK_META: Final = {"guard": _one_of("current", "seen"), "exclusive": _BOOL}
 _META: Final = {
+    "app": {"work": _list(_TEXT)},
     "bank": {"total": _NUMBER, "overdraft": _BOOL},
     "election": _LOCK_META,
     "kv": {"initial": _TEXT},

@@ -73,6 +73,8 @@ class Judgement:
     """How many findings there were; at most FINDINGS_MAX are kept."""
     reasons: list[str] = field(default_factory=list)
     figures: dict[str, int | float] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    """Full sentences about what the check could not judge. They do not affect the verdict."""
 
     def add(self, rule: str, sentence: str, *ops: int, calls: tuple[int, ...] = ()) -> None:
         """Record a violation of ``rule``, with the ids of the operations that show it."""
@@ -107,6 +109,7 @@ class Judgement:
             "findings": [finding.to_json() for finding in self.findings],
             "reasons": self.reasons,
             "figures": self.figures,
+            "notes": self.notes,
         }
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -69,6 +69,12 @@ def listed(phrases: Iterable[str], word: str = "and") -> str:
     """Join one or more phrases, as in ``a, b and c``."""
     *others, last = phrases
     return f"{', '.join(others)} {word} {last}" if others else last
+
+
+def some(values: Sequence[Json], limit: int = 5) -> str:
+    """Show the first of one or more values, as in ``"a", "b" and 7 more``."""
+    more = [f"{len(values) - limit:,} more"] if len(values) > limit else []
+    return listed([*map(shown, values[:limit]), *more])
 
 
 def label(op: Op) -> str:

@@ -298,6 +298,26 @@ def test_a_job_that_a_reelected_leader_does_not_restart_is_unknown(run):
     assert re.match('UNKNOWN: .*the work on "cleanup" was interrupted', output), output
 
 
+def test_the_test_of_fencing_aims_at_the_named_work(run):
+    """Each copy also makes frequent writes under a name of its own, which must not be aimed at."""
+    shard = """
+async def shard(name):
+    with ExclusiveWork(name, 1) as work:
+        while True:
+            with work.effect():
+                await asyncio.sleep(0.2)
+
+
+async def take_part(group, name):
+    await shard(name)
+"""
+    edit("service.py", "\nasync def take_part(group, name):\n", shard)
+    edit("service.py", "txn.add(leadership.guard())", "pass")
+    command = "python service.py web-$JEPSEN_LITE_COPY"
+    output = run(command, "app-pause", "--app-work=report", session_s=10)
+    assert re.match('INVALID: .*on "report" accepted with the stale token', output), output
+
+
 def test_a_program_that_never_starts_is_unknown(run):
     output = run("./no-such-program", "app-kill")
     assert re.match("UNKNOWN: .*keeps exiting", output), output

@@ -530,6 +530,7 @@ def test_a_wrapped_program_ends_with_its_supervisor(tmp_path, wrapper):
         ("--workload lock --faults app-kill", "needs --app"),
         ("--workload lock --copies 2", "without --app"),
         ("--workload lock --require-fencing", "without --app"),
+        ("--workload lock --app-work job", "without --app"),
         ("--workload lock --faults app-standby", "needs --app"),
     ],
 )

@@ -50,7 +50,7 @@ class Held(NamedTuple):
 
 
 async def hold_at_write(copies: list[Copy], reports: Reports, within_s: float) -> Held | None:
-    """Pause a copy as it announces a write with a fencing token. Return None if none is caught."""
+    """Pause a leader as it announces a write with a token. Return None if none is caught."""
     before = reports.monitor.writes.attempts
     held = None
     try:
@@ -85,7 +85,7 @@ async def _catch(
         reports.read()
         for copy, tree in trees.items():
             if is_sure and has_tripped and wire.covers(tree.known):
-                for work in reports.monitor.of_copy(copy.name):
+                for work in reports.monitor.leading(copy.name):
                     attempt = work.attempt
                     if attempt and attempt.value is not None and attempt not in passed:
                         return Held(copy, tree, work, attempt)

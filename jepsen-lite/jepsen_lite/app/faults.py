@@ -73,7 +73,7 @@ def select(faults: tuple[str, ...]) -> list[str]:
 def is_aimed(text: str, reports: Reports) -> bool:
     """Whether to delay this fault until the leader is about to write, to test fencing tokens."""
     monitor = reports.monitor
-    has_token = any(work.begin.value is not None for work in monitor.active.values())
+    has_token = any(work.begin.value is not None for work in monitor.leading())
     return text in {"app-pause", "app-pause:leader"} and (has_token or monitor.writes.attempts > 0)
 
 
@@ -85,7 +85,7 @@ def choose(text: str, copies: list[Copy], reports: Reports, rng: random.Random) 
         # Avoid copies that have not led since a pause or partition: a restart would hide that they
         # stopped campaigning.
         return rng.choice([it for it in running if not monitor.must_lead_again(it.name)] or running)
-    return rng.choice([copy for copy in copies if monitor.of_copy(copy.name)])
+    return rng.choice([copy for copy in copies if monitor.leading(copy.name)])
 
 
 async def inject(text: str, copy: Copy, reports: Reports, timeout_s: float) -> str:
@@ -93,7 +93,7 @@ async def inject(text: str, copy: Copy, reports: Reports, timeout_s: float) -> s
     leading and no copy took over."""
     kind, exits = KINDS[text.partition(":")[0]], copy.exits
     kind.inject(copy)
-    was_at_work, takeover = bool(reports.monitor.of_copy(copy.name)), _takeover(copy, reports)
+    was_at_work, takeover = bool(reports.monitor.leading(copy.name)), _takeover(copy, reports)
     if kind.heal is None:
         await reports.wait_until(lambda: copy.exits > exits, 2 * KILL_AFTER_S)
     if was_at_work:
@@ -112,7 +112,7 @@ def standbys(copies: list[Copy], reports: Reports) -> list[Copy]:
     """Return the waiting copies, except those that have not led since a pause or partition."""
     monitor = reports.monitor
     return [
-        it for it in copies if not (monitor.of_copy(it.name) or monitor.must_lead_again(it.name))
+        it for it in copies if not (monitor.leading(it.name) or monitor.must_lead_again(it.name))
     ]
 
 
@@ -163,7 +163,7 @@ async def finish_aimed(
 def _takeover(copy: Copy, reports: Reports) -> Callable[[], str]:
     """Return a function that names the copy that took over this copy's current work, if any."""
     monitor, exits = reports.monitor, copy.exits
-    names = {work.begin.key for work in monitor.of_copy(copy.name)}
+    names = {work.begin.key for work in monitor.leading(copy.name)}
     before = len(monitor.works)
 
     def takeover() -> str:

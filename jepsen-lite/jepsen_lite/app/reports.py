@@ -81,10 +81,11 @@ class Reports:
         if self._unfinished and not self.monitor.works:
             self.abandon("the program's reports do not end with a newline")
 
-    def mark(self, process: str, event: str, name: Json = None, value: Json = None) -> None:
-        """Record an event after everything that has been reported so far."""
+    def mark(self, process: str, event: str, name: Json = None, value: Json = None) -> int:
+        """Record an event after everything that has been reported so far, and return its time."""
         self.read()
         self._record(process, event, name, value)
+        return self._latest_ns
 
     def mark_work(self, work: Work, event: str) -> None:
         self.read()

@@ -21,7 +21,7 @@ from jepsen_lite.app import aiming, faults, sessions
 from jepsen_lite.app.copies import Copy
 from jepsen_lite.app.reports import POLL_S, Reports
 from jepsen_lite.checkers import stale_writes
-from jepsen_lite.checkers.exclusive import WAIT_LONGER
+from jepsen_lite.checkers.exclusive import SUPPLY_WORK, WAIT_LONGER, on_name
 from jepsen_lite.checkers.exclusive_monitor import HARNESS, Monitor
 from jepsen_lite.clusters import ports, starting
 from jepsen_lite.clusters.cluster import Ability, Cluster
@@ -69,13 +69,14 @@ class AppRun(Run):
         on_servers = [(text, catalogue.make(text, cluster, rng)) for text in kinds]
         path = self.directory / HISTORY
         async with self._running(cluster):
-            header = History("app", "app", await self._meta(cluster), incomplete={Part.OPERATIONS})
+            meta = await self._meta(cluster) | {"work": list(settings.app_work)}
+            header = History("app", "app", meta, incomplete={Part.OPERATIONS})
             with Writer(path, header) as writer:
                 self.recorder = Recorder(writer)
                 cluster.open_store = partial(client_factory.open_store, settings, cluster, writer)
                 file = self.directory.resolve() / REPORTS
                 file.parent.mkdir()
-                reports = Reports(file, settings.copies, self.recorder, Monitor())
+                reports = Reports(file, settings.copies, self.recorder, Monitor(settings.app_work))
                 rhythm = Rhythm(settings.lasts_s, settings.rests_s)
                 self.schedule = Schedule(on_servers, rhythm, writer, rng, reports.problem)
                 async with self._copies(cluster, reports) as copies:
@@ -84,7 +85,7 @@ class AppRun(Run):
                         await self._recover(cluster, copies, reports)
                     reports.finish()
                 untested = stale_writes.untested(reports.monitor.writes.figures)
-                is_open = reports.monitor.works and not reports.is_decided
+                is_open = not (reports.monitor.silent() or reports.is_decided)
                 if untested and settings.require_fencing and is_open:
                     reports.problem(untested)
                 writer.complete(Part.OPERATIONS)
@@ -112,7 +113,7 @@ class AppRun(Run):
         self._enter("waiting for the program's first report")
 
         def is_ready() -> bool:
-            return bool(reports.monitor.works) and all(copy.has_connected for copy in copies)
+            return not reports.monitor.silent() and all(copy.has_connected for copy in copies)
 
         def is_failing() -> bool:
             return all(copy.exits >= FAILED_STARTS_MAX for copy in copies)
@@ -160,12 +161,13 @@ class AppRun(Run):
                 return
 
     async def _wait_at_work(self, reports: Reports) -> bool:
-        timeout_s = self.settings.app_timeout_s
+        monitor, timeout_s = reports.monitor, self.settings.app_timeout_s
         # A replaced copy may still be at work. Wait for it to stop, because the next fault could
         # hit that copy, and no takeover would follow.
         await faults.wait_alone(reports)
-        if not await reports.wait_until(lambda: reports.monitor.active, timeout_s):
-            reports.problem(f"no copy was seen at work for {timeout_s:g} s; {WAIT_LONGER}")
+        if not await reports.wait_until(monitor.leading, timeout_s):
+            work = f"work{on_name(monitor.first_name)}"
+            reports.problem(f"no copy was seen at {work} for {timeout_s:g} s; {SUPPLY_WORK}")
             return False
         return not reports.is_decided
 
@@ -223,14 +225,14 @@ class AppRun(Run):
             " needs a longer --app-timeout"
         )
         others = [other for other in copies if other is not copy]
-        was_long_enough = len({work.begin.process for work in monitor.works}) > 1
+        was_long_enough = len({it.begin.process for it in monitor.works_on(monitor.first_name)}) > 1
         was_long_enough &= not (self._has_missed_takeover or self._long_lease())
         if is_steady and was_long_enough and all(monitor.must_lead_again(it.name) for it in others):
             others[0].mark("idle", None, timeout_s)
         else:
             reports.problem(
-                f"no copy took over from {copy.name} within {timeout_s:g} s of {text};"
-                f" {cause if is_steady else _UNSTEADY}"
+                f"no copy took over{on_name(monitor.first_name)} from {copy.name} within"
+                f" {timeout_s:g} s of {text}; {cause if is_steady else _UNSTEADY}"
             )
 
     async def _record(self, text: str, targets: list[Copy], fault: Awaitable[str]) -> bool:
@@ -254,11 +256,10 @@ class AppRun(Run):
         if self.seen.found:  # Do not blame the program if the cluster itself has failed.
             return
         await reports.sleep(self.settings.rests_s)
-        reports.mark(HARNESS, "healed")
-        monitor, before = reports.monitor, len(reports.monitor.works)
+        monitor, healed_ns = reports.monitor, reports.mark(HARNESS, "healed")
 
         def has_worked() -> bool:
-            return bool(monitor.active) or len(monitor.works) > before
+            return not monitor.silent(healed_ns)
 
         def has_recovered() -> bool:
             return has_worked() and not any(work.successors for work in monitor.active.values())
@@ -287,9 +288,10 @@ class AppRun(Run):
             idle.mark("idle", None, timeout_s)
             # Restart the idle copy. If it still does not lead, the cause may be that the program
             # cannot work without the copies that were killed.
-            before = len(monitor.works)
+            led = partial(monitor.works_on, monitor.first_name)
+            before = len(led())
             idle.kill()
-            await reports.wait_until(lambda: len(monitor.works) > before, timeout_s)
+            await reports.wait_until(lambda: len(led()) > before, timeout_s)
         reports.mark(HARNESS, "stop")
 
     async def _let_each_lead(self, copies: list[Copy], reports: Reports) -> Copy | None:

@@ -28,6 +28,7 @@ def lines(result: Result) -> list[str]:
             event, _, advice = reason.partition("; ")
             is_repeated = any(advice in line for line in text)
             text.append(f"  inconclusive: {event if is_repeated else reason}")
+    text += [f"  {note}" for note in judgement.notes if note not in first]
     if judgement.figures:
         text.append(
             f"{counted(result.figures['strikes'], 'fault')}; longest time without a leader"

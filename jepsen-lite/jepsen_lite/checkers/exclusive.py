@@ -6,49 +6,71 @@ adds the checks that need the whole history: that the work resumed, and that eno
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from difflib import SequenceMatcher
 from typing import Any, Final
 
 from jepsen_lite.checkers import resumption, stale_writes
 from jepsen_lite.checkers.exclusive_monitor import Monitor, Work
 from jepsen_lite.history import FOREVER, NS_PER_S, History, Op
 from jepsen_lite.verdict import Judgement
-from jepsen_lite.wording import client, shown
+from jepsen_lite.wording import client, shown, some
 
 STANDBY: Final = "app-standby"
 WAIT_LONGER: Final = "if the program works less often than that, raise --app-timeout"
+SUPPLY_WORK: Final = f"supply work for the whole run, or, {WAIT_LONGER}"
+_REPORTED_NAMES_SHOWN: Final = 20
 
 
 def check(history: History) -> Judgement:
     ops = sorted((op for op in history.ops if op.is_ok), key=lambda op: op.complete_ns)
-    monitor = Monitor()
+    monitor = Monitor(history.meta.get("work") or ())
     for op in ops:
         monitor.add(op)
-    judgement, works = monitor.judgement, monitor.works
-    if not works:
+    judgement = monitor.judgement
+    if not monitor.works:
         judgement.cannot_say(
             "no copy reported that it began to work; add the reports, or raise --app-timeout if"
             " the program takes longer to begin"
         )
         return judgement
-    if not judgement.found:
+    if unreported := monitor.silent():
+        judgement.cannot_say(_never_reported(unreported, monitor.works))
+    elif not judgement.found:
         _check_evidence(monitor)
         _check_recovery(history, ops, monitor)
         resumption.check(history, ops, monitor)
-        if not monitor.faults_at_work and not _met_fault_elsewhere(history, works):
-            judgement.cannot_say("no fault met a copy at work")
+        judgement.notes = resumption.unjudged(ops, monitor)
+        led = monitor.works_on(monitor.first_name)
+        if not monitor.faults_at_work and not _met_fault_elsewhere(history, led):
+            judgement.cannot_say(f"no fault met a copy at work{on_name(monitor.first_name)}")
+        others_have_tokens = any(it.begin.value is not None for it in {*monitor.works} - {*led})
+        if others_have_tokens and stale_writes.untested(monitor.writes.figures):
+            judgement.notes.append(
+                f"Only the writes{on_name(monitor.first_name)} count for the test of fencing."
+            )
     judgement.figures = {
         "operations": len(ops),
         "excused_overlaps": monitor.excused,
         "clock_faults": sum(op.f == "clock" for op in ops),
         **monitor.writes.figures,
         "stalled_s": round(monitor.longest_stall()[0], 3),
-        "longest_without_leader_s": round(_longest_idle_ns(ops) / NS_PER_S, 3),
+        "longest_without_leader_s": round(_longest_idle_ns(ops, monitor.named) / NS_PER_S, 3),
     }
     return judgement
 
 
 def conclusion(judgement: dict[str, Any]) -> str:
     """The summary of a result without violations, from the judgement in JSON form."""
+    return " ".join([_outcome(judgement), *judgement.get("notes", ())])
+
+
+def on_name(name: str | None) -> str:
+    """The words that follow "work" in a sentence about ``name``. None stands for any name."""
+    return "" if name is None else f" on {shown(name)}"
+
+
+def _outcome(judgement: dict[str, Any]) -> str:
     figures = judgement["figures"]
     untested = stale_writes.untested(figures)
     if reasons := [reason for reason in judgement["reasons"] if reason != untested]:
@@ -66,6 +88,18 @@ def conclusion(judgement: dict[str, Any]) -> str:
             untested = f"{stall}, which may be why {untested}"
         return f"{untested[0].upper()}{untested[1:]}. {overlaps} {stale_writes.remedy(figures)}"
     return f"{overlaps} A stale write was tried and refused."
+
+
+def _never_reported(names: list[str | None], works: list[Work]) -> str:
+    """The reason for an unknown verdict. It lists similar names first, in case of a misspelling."""
+    reported = sorted(
+        dict.fromkeys(work.begin.key for work in works),
+        key=lambda name: -SequenceMatcher(None, str(name), str(names[0])).ratio(),
+    )
+    return (
+        f"no copy reported work on {some(names)}, only on {some(reported, _REPORTED_NAMES_SHOWN)};"
+        " correct --app-work, or raise --app-timeout if this work takes longer to begin"
+    )
 
 
 def _check_evidence(monitor: Monitor) -> None:
@@ -93,13 +127,18 @@ def _met_fault_elsewhere(history: History, works: list[Work]) -> bool:
 
 
 def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
-    judgement, works = monitor.judgement, monitor.works
+    judgement = monitor.judgement
 
-    def accuse(rule: str, silence: str, waited_s: float, *evidence: Op) -> None:
+    def accuse(rule: str, silence: str, works: list[Work], waited_s: float, *evidence: Op) -> None:
         until_ns = evidence[0].complete_ns
         stalled_s, stall = monitor.longest_stall(None, until_ns - int(waited_s * NS_PER_S))
         if stalled_s > waited_s / 3:
             judgement.cannot_say(f"{stall}, which may be why {silence}")
+        elif not monitor.named and _may_have_run_out(history, works, until_ns):
+            judgement.cannot_say(
+                f"{silence}, but the last work had ended without a fault; {SUPPLY_WORK}. If this"
+                " work must never stop, name it with --app-work"
+            )
         elif _may_be_resting(history, works, waited_s):
             judgement.cannot_say(f"{silence}; {WAIT_LONGER}")
         else:
@@ -115,8 +154,10 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
     if idle := monitor.idle:
         heals = [op for op in ops if op.process == idle.process and op.f in {"resume", "reconnect"}]
         fault = "paused" if heals and heals[-1].f == "resume" else "cut off"
+        works = monitor.works_on(monitor.first_name)
+        led = f"worked{on_name(monitor.first_name)}" if monitor.named else "led"
         silence = (
-            f"{client(idle)} had not led again since it was {fault}, even in {idle.value:g} s"
+            f"{client(idle)} had not {led} again since it was {fault}, even in {idle.value:g} s"
             " without a rival"
         )
         if works[-1].begin.complete_ns < idle.complete_ns < latest.get("kill", idle).complete_ns:
@@ -125,13 +166,28 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
                 " and app-pause if a copy cannot work while the others are down"
             )
         else:
-            accuse("no-campaign", silence, idle.value, idle, *heals[-1:])
+            accuse("no-campaign", silence, works, idle.value, idle, *heals[-1:])
     elif healed is None or stop is None:
         judgement.cannot_say("the run ended before the program's recovery was tested")
-    elif all(work.end_ns < healed.complete_ns for work in works):
+    else:
         waited_s = (stop.complete_ns - healed.complete_ns) / NS_PER_S
-        silence = f"no copy had worked in the {waited_s:.0f} s since the faults were healed"
-        accuse("no-leader", silence, waited_s, stop, healed, works[-1].begin)
+        since = f"in the {waited_s:.0f} s since the faults were healed"
+        for name in monitor.silent(healed.complete_ns):
+            works, silence = monitor.works_on(name), f"no copy had worked{on_name(name)} {since}"
+            accuse("no-leader", silence, works, waited_s, stop, healed, works[-1].begin)
+
+
+def _may_have_run_out(history: History, works: list[Work], until_ns: int) -> bool:
+    """Whether the last work before ``until_ns`` ended without a fault on its copy or the servers,
+    as the last item of a queue does. Correct workers are silent after that."""
+    earlier = [work for work in works if work.begin.complete_ns < until_ns]
+    last = max(earlier, key=lambda work: work.end_ns, default=None)
+    return (
+        last is not None
+        and last.end_ns < until_ns
+        and last.hit_ns == FOREVER
+        and not resumption.meets_server_fault(history, last.end_ns, last.end_ns)
+    )
 
 
 def _may_be_resting(history: History, works: list[Work], waited_s: float) -> bool:
@@ -153,9 +209,9 @@ def _may_be_resting(history: History, works: list[Work], waited_s: float) -> boo
     return bool(resting)
 
 
-def _longest_idle_ns(ops: list[Op]) -> int:
-    """The longest time after the first ``begin`` in which no running copy was at work."""
-    monitor, paused = Monitor(), set()
+def _longest_idle_ns(ops: list[Op], named: Sequence[str]) -> int:
+    """The longest time without a running leader, after a copy first led."""
+    monitor, paused, has_led = Monitor(named), set(), False
     longest_ns, since_ns = 0, FOREVER
     for op in ops:
         longest_ns = max(longest_ns, op.complete_ns - since_ns)
@@ -164,6 +220,8 @@ def _longest_idle_ns(ops: list[Op]) -> int:
             paused.add(op.process)
         elif op.f == "resume":
             paused.discard(op.process)
-        is_idle = monitor.works and all(copy in paused for copy, _ in monitor.active)
+        leaders = {work.begin.process for work in monitor.leading()}
+        has_led |= bool(leaders)
+        is_idle = has_led and leaders <= paused
         since_ns = min(since_ns, op.complete_ns) if is_idle else FOREVER
     return longest_ns

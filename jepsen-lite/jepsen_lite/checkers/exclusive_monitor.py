@@ -9,6 +9,7 @@ is shown to be at work *after* the later one began. Time spent waiting for a wri
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -83,11 +84,17 @@ class Work:
 
 
 class Monitor:
-    """Checks operations one at a time, so that a run can stop at its first violation."""
+    """Checks operations one at a time, so that a run can stop at its first violation.
 
-    def __init__(self) -> None:
+    ``named`` holds the names of --app-work. A copy *leads* while it works under the first of them,
+    or under any name if there are none.
+    """
+
+    def __init__(self, named: Sequence[str] = ()) -> None:
+        self.named = named
+        self.first_name = named[0] if named else None
         self.judgement = Judgement("exclusive")
-        self.writes = StaleWrites(self.judgement)
+        self.writes = StaleWrites(self.judgement, self.first_name)
         self.works: list[Work] = []
         self.active: dict[tuple[object, object], Work] = {}
         """The work in progress, by (copy, name)."""
@@ -123,10 +130,25 @@ class Monitor:
     def of_copy(self, copy: object) -> list[Work]:
         return [work for work in self.active.values() if work.begin.process == copy]
 
+    def works_on(self, name: str | None) -> list[Work]:
+        """All work so far under ``name``. None stands for any name."""
+        return [work for work in self.works if name in (None, work.begin.key)]
+
+    def leading(self, copy: object = None) -> list[Work]:
+        """The work in progress with which ``copy`` leads. None stands for any copy."""
+        works = self.active.values() if copy is None else self.of_copy(copy)
+        return [work for work in works if self.first_name in (None, work.begin.key)]
+
+    def silent(self, since_ns: int = NEVER) -> list[str | None]:
+        """The names in ``named`` that have had no work since ``since_ns``. If ``named`` is empty,
+        the result is [None] if there has been no work under any name."""
+        names: Sequence[str | None] = self.named or [None]
+        return [it for it in names if all(work.end_ns < since_ns for work in self.works_on(it))]
+
     def must_lead_again(self, copy: object) -> bool:
-        """Whether a copy was reconnected or resumed, has not begun work since, and is not at
-        work."""
-        return copy in self._disturbed and not self.of_copy(copy)
+        """Whether a copy was reconnected or resumed, has not begun to lead since, and does not
+        lead."""
+        return copy in self._disturbed and not self.leading(copy)
 
     def longest_stall(
         self, copies: set[object] | None = None, since_ns: int = NEVER, until_ns: int = FOREVER
@@ -172,8 +194,9 @@ class Monitor:
         if op.f == "remove":
             self.removed.add(op.process)
             return
-        self.faults_at_work += bool(works)
-        is_standby = op.f == "terminate" and not works
+        is_leader = bool(self.leading(op.process))
+        self.faults_at_work += is_leader
+        is_standby = op.f == "terminate" and not is_leader
         self._standby_stopped_ns = op.complete_ns if is_standby else FOREVER
         self._faults[op.process] = op.f
         for work in works:
@@ -191,7 +214,8 @@ class Monitor:
                 self.excused += self._is_excused(other, work, op.complete_ns)
         self.works.append(work)
         self.active[op.process, op.key] = work
-        self._disturbed.discard(op.process)
+        if self.first_name in (None, op.key):
+            self._disturbed.discard(op.process)
 
     def _note_progress(self, work: Work, op: Op) -> None:
         if work.is_shown_by(op):

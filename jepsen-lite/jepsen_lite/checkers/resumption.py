@@ -3,6 +3,8 @@
 The run waits for the names that :func:`missing` returns, and records an ``overdue`` event for each
 that does not come back. :func:`check` then keeps those that a fault interrupted. Reports do not say
 whether a name was meant to end, so the verdict is unknown and never invalid.
+
+With --app-work, the user has said which names must go on, and nothing is guessed.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from typing import Final
 
 from jepsen_lite.checkers.exclusive_monitor import HITS, Monitor, Work
 from jepsen_lite.history import FOREVER, NEVER, NS_PER_S, History, Op
-from jepsen_lite.wording import listed, shown
+from jepsen_lite.wording import some
 
 _AFTERMATH_NS: Final = 3 * NS_PER_S
 """How long a copy may still react to a server fault that has ended."""
@@ -21,11 +23,14 @@ _HANDBACK_NS: Final = 10 * NS_PER_S
 _RETURNS: Final = frozenset({"start", "reconnect", "resume"})
 _TRIES_MAX: Final = 10
 """How often a queue item or a scheduled run may be begun before it counts as a recurring job."""
-_NAMES_SHOWN: Final = 5
 
 
 def missing(monitor: Monitor, since_ns: int) -> list[str | int | None]:
     """The names that are expected to go on, but that have had no work since ``since_ns``."""
+    if monitor.named:
+        recent = (it for it in monitor.works if it.end_ns > since_ns)
+        resumed = {it.begin.key for it in recent if it.begin.process not in monitor.removed}
+        return [name for name in monitor.named if name not in resumed]
     by_name = _by_name(monitor.works)
     newest_ns = max((works[0].begin.complete_ns for works in by_name.values()), default=NEVER)
     item_ns = _item_limit_ns(by_name)
@@ -50,27 +55,58 @@ def missing(monitor: Monitor, since_ns: int) -> list[str | int | None]:
 
 
 def check(history: History, ops: list[Op], monitor: Monitor) -> None:
-    """Make the verdict unknown if a fault interrupted the work under an overdue name."""
+    """Make the verdict unknown if overdue work was named, or if a fault interrupted it."""
+    overdue = [op for op in ops if op.f == "overdue"]
+    if monitor.named:
+        overdue = [op for op in overdue if op.key in monitor.named]
+        event = "must go on"
+    else:
+        overdue = _interrupted(overdue, history, ops, monitor)
+        event = "was interrupted by a fault"
+    if overdue:
+        monitor.judgement.cannot_say(
+            f"the work on {some([op.key for op in overdue])} {event}, and no copy resumed it within"
+            f" {overdue[0].value:g} s; check that a copy restarts all its jobs each time it takes"
+            " over, or raise --app-timeout if this work is only due less often"
+        )
+
+
+def unjudged(ops: list[Op], monitor: Monitor) -> list[str]:
+    """Sentences about what a run with several names cannot judge without --app-work."""
+    by_name = _by_name(monitor.works)
+    if monitor.named or len(by_name) < 2:
+        return []
+
+    def lifetime_ns(name: str | int | None) -> int:
+        works = by_name[name]
+        return min(works[-1].end_ns, ops[-1].complete_ns) - works[0].begin.complete_ns
+
+    scope = (
+        f"The program reported {len(by_name):,} names, and work under any of them counted as"
+        " leading, so takeover, campaigning again and fencing were not judged for each name."
+    )
+    notes = [scope]
+    if missed := [name for name, works in by_name.items() if not any(it.fault for it in works)]:
+        missed.sort(key=lifetime_ns, reverse=True)
+        notes.append(f"No fault struck a copy during its work on {some(missed)}.")
+    if overdue := [op.key for op in ops if op.f == "overdue"]:
+        notes.append(f"The work on {some(overdue)} stopped, and may have been meant to end.")
+    return [*notes, "Use --app-work to name the work that must go on for the whole run."]
+
+
+def _interrupted(overdue: list[Op], history: History, ops: list[Op], monitor: Monitor) -> list[Op]:
     by_name = _by_name(monitor.works)
     hits = [op for op in ops if op.f in HITS]
     returns = [op for op in ops if op.f in _RETURNS]
     item_ns = _item_limit_ns(by_name)
-    overdue = []
-    for op in (op for op in ops if op.f == "overdue"):
+    interrupted = []
+    for op in overdue:
         works = [it for it in by_name.get(op.key, []) if it.begin.complete_ns < op.complete_ns]
         if works and (
             _was_interrupted(works, hits, history) or _was_handed_back(works, returns, item_ns)
         ):
-            overdue.append(op)
-    if overdue:
-        names = [shown(op.key) for op in overdue[:_NAMES_SHOWN]]
-        if len(overdue) > _NAMES_SHOWN:
-            names.append(f"{len(overdue) - _NAMES_SHOWN} more")
-        monitor.judgement.cannot_say(
-            f"the work on {listed(names)} was interrupted by a fault, and no copy resumed it within"
-            f" {overdue[0].value:g} s; check that a copy restarts all its jobs each time it takes"
-            " over, or raise --app-timeout if this work is only due less often"
-        )
+            interrupted.append(op)
+    return interrupted
 
 
 def meets_server_fault(history: History, from_ns: int, until_ns: int) -> bool:

@@ -83,13 +83,18 @@ _MISSES: Final = {"slipped": "aims_slipped", "no-ptrace": "threads_not_held"}
 
 
 class StaleWrites:
-    """Checks operations one at a time, and adds findings to ``judgement``."""
+    """Checks operations one at a time, and adds findings to ``judgement``.
 
-    def __init__(self, judgement: Judgement) -> None:
+    Writes under every name are checked. If ``name`` is given, ``figures`` counts only those under
+    that name, because a refusal under another name does not show that this work is fenced.
+    """
+
+    def __init__(self, judgement: Judgement, name: str | None) -> None:
         self.figures = Counter(dict.fromkeys(["stale_writes_refused", *_UNTESTED], 0))
         self.latest: dict[object, Op] = {}
         """The latest ``effect`` report (an accepted write), by the work's name."""
         self._judgement = judgement
+        self._name = name
         self._began_ns: dict[tuple[object, object, object], int] = {}
         self._records: dict[object, list[Op]] = {}
         """The accepted writes that set a new highest token, by the work's name."""
@@ -114,15 +119,16 @@ class StaleWrites:
         self._began_ns[op.process, op.key, op.value] = op.complete_ns
 
     def _check(self, op: Op) -> None:
+        figures = self.figures if self._name in (None, op.key) else Counter[str]()
         if op.f == "attempt":
-            self.figures["attempts_with_token"] += 1
+            figures["attempts_with_token"] += 1
         elif op.f == "proceed":
             is_stale = self._newer(op, op.complete_ns)
-            self.figures["stale_writes_tried" if is_stale else "holds_unopposed"] += 1
+            figures["stale_writes_tried" if is_stale else "holds_unopposed"] += 1
         elif op.f == "refused" and self._newer(op, self.began_ns(op)):
-            self.figures["stale_writes_refused"] += 1
+            figures["stale_writes_refused"] += 1
         elif op.f == "effect":
-            self.figures["effects_with_token"] += 1
+            figures["effects_with_token"] += 1
             if newer := self._newer(op, self.began_ns(op)):
                 self._judgement.add("stale-token", _accepted(op, newer), op.id, newer.id)
             records = self._records.setdefault(op.key, [])
