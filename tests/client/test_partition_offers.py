@@ -38,6 +38,7 @@ class Crawlers:
     def __init__(self, client, broken, options):
         self.client, self.broken, self.options = client, set(broken), options
         self.error, self.fails_after_s = OSError("No space left on device"), 0
+        self.stops_after_s = 0
         self.members, self.tasks = {}, {}
         self.working, self.overlaps = {}, []
         self.starts = defaultdict(list)
@@ -56,6 +57,10 @@ class Crawlers:
                     await self._breaks[identity].wait()
                 await asyncio.sleep(self.fails_after_s)
                 raise self.error
+            except asyncio.CancelledError:
+                if self.stops_after_s:
+                    await asyncio.sleep(self.stops_after_s)
+                raise
             finally:
                 del self.working[feed]
 
@@ -167,6 +172,19 @@ async def test_old_failures_do_not_count_when_a_member_gets_a_feed_back(cluster)
         await asyncio.sleep(100)
         assert returned
         assert not returned & group.feeds_of("b")
+
+
+@fast_in_virtual_time
+async def test_a_feed_that_is_handed_back_slowly_is_offered_again_at_once(cluster):
+    """If the wait erased the failures, the sick member would keep the feed for five minutes."""
+    async with crawlers(cluster, "sick", "a", options={}) as group:
+        await asyncio.sleep(2)
+        feed = min(group.feeds_of("sick"))
+        group.stops_after_s = 70
+        group.fall_sick("sick")
+        await asyncio.sleep(560)
+        group.stops_after_s = 0
+        assert [identity for identity, _ in group.starts[feed][-3:]] == ["a", "sick", "a"]
 
 
 @fast_in_virtual_time

@@ -86,8 +86,9 @@ class Offers:
             self._timers[name] = asyncio.get_running_loop().call_later(offer_s, self._end, name)
             self._on_change()
         # This limit applies if no run follows, because the partition has moved. Without it, the
-        # first failure after the partition's return would cause an offer.
-        failures.forget_at_s = now_s + offer_s + _RESTART_S
+        # first failure after the partition's return would cause an offer. The limit is long,
+        # because the other member's work may be slow to stop when an offer ends.
+        failures.forget_at_s = now_s + offer_s + max(self.after_s, _RESTART_S)
         failures.is_restarted = False
         return offer_s
 
