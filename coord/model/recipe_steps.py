@@ -439,7 +439,8 @@ class RecipeSteps:
         if (acl := await self._inherited(parent, rule)) == (rule,):
             raise NoAuthError(
                 f"cannot copy the ACL of {parent} to a batch of znodes; give the {self._kind} an "
-                "acl, or grant this client ADMIN there so that it can read the whole ACL"
+                "acl, or let this client read the whole ACL, which takes ADMIN there and, for a "
+                "user with roles, the write-acl grant"
             )
         return acl
 

@@ -179,7 +179,7 @@ async def test_a_batch_is_refused_if_the_acl_hides_its_password_hashes(cluster):
         await client.add_auth("digest", "ann:secret")
         await client.create("/app", acl=acl_of(READ | CREATE))
         queue = WorkQueue(client, "/app/q")
-        with pytest.raises(errors.NoAuthError, match="give the work queue an acl"):
+        with pytest.raises(errors.NoAuthError, match=r"queue an acl.*ADMIN.*write-acl"):
             await queue.put_all(ITEMS)
         assert await queue.size() == 0
 

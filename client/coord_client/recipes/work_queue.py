@@ -359,7 +359,8 @@ class WorkQueue:
         1,000 operations, of which each item is one, and 1 MiB including the paths.
 
         Without the queue's ``acl``, a batch of more than two items needs to read the queue's ACL.
-        If that has ``digest`` entries, this takes ADMIN permission, or NoAuthError is raised.
+        If that has ``digest`` entries, this takes ADMIN permission and, for a user with roles, the
+        ``write-acl`` grant. Otherwise NoAuthError is raised.
 
         :param items: The content of each item. If there are none, ``txn`` is still committed.
         :param txn: An uncommitted transaction, which is committed atomically with the items. A
