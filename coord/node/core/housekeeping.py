@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.core.driver import Driver
-    from coord.node.core.watched_log import WatchedLog
     from coord.raft.types import Index, SnapshotMeta
+    from coord.store.log.log_writer import LogWriter
     from coord.store.query.reader import TreeReader
     from coord.store.store import MemberStore
 
@@ -25,13 +25,10 @@ containers."""
 UNFLUSHED_CHECKS_MAX: Final = 60
 """The tree is flushed once changes have stayed unflushed for this many calls of ``check``, which
 runs once a second."""
-STALLED_MS: Final = 250
-"""``check`` starts no flush or snapshot while a log write has hung for this long. The tree is on
-the same device, so writing it could block the event loop until the disk recovers."""
 
 
 class Housekeeping:
-    def __init__(self, driver: Driver, store: MemberStore, log_writer: WatchedLog) -> None:
+    def __init__(self, driver: Driver, store: MemberStore, log_writer: LogWriter) -> None:
         self._driver = driver
         self._store = store
         self._log_writer = log_writer
@@ -46,38 +43,49 @@ class Housekeeping:
         self._flushes = self._applied = 0
         """The state machine's flush count and applied index at the previous check."""
         self._unflushed_checks = 0
-        self._awaits_flush = False
+        self._is_testing_disk = self._awaits_flush = False
         self._copy_was_corrupt = False
         self.snapshots_taken = 0
         self.last_error: str | None = None
 
     def check(self) -> None:
         """Flush the tree if writes have stopped or changes have long been unflushed. Take a
-        snapshot if one is due, usually because the log has grown."""
-        if self._log_writer.stalled_ms >= STALLED_MS:
+        snapshot if one is due, usually because the log has grown.
+
+        A test write to the log comes first. The tree is on the same device, and writing it would
+        block the event loop if that device had paused.
+        """
+        if self._is_testing_disk:
             return
-        machine = self._store.machine
+        machine, is_short = self._store.machine, self._store.space.disk_is_short
         self._store.size_write_buffer()
         is_waiting = self._store.tree.has_pending and machine.flushes == self._flushes
         self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
         is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
         is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
-        if self._store.tree.has_pending and self._store.space.disk_is_short:
-            # Flush at once, because deletes and dropped history free their pages only then.
-            self._flush()
-        elif self._store.tree.has_pending and (is_idle or is_late):
-            # Test the disk first, because it may have paused since the last log write.
-            self.write(LogWrite(is_probe=True), self._flush)
+        # Flush at once if the disk is nearly full, because deletes and dropped history free their
+        # pages only when they are flushed.
+        flushes = self._store.tree.has_pending and (is_idle or is_late or is_short)
         self._flushes, self._applied = machine.flushes, machine.applied_index
-        if self._store.space.disk_is_short:
+        if is_short:
             self._store.snapshots.make_room()
-        if self._store.snapshots.should_take():
-            self.take_snapshot(lambda _outcome: None)
+        takes_snapshot = self._store.snapshots.should_take()
+        write_tree = partial(self._write_tree, flushes=flushes, takes_snapshot=takes_snapshot)
+        if is_short:
+            write_tree()  # On a full disk, a test write could stop the server.
+        elif flushes or takes_snapshot:
+            self._is_testing_disk = True
+            self.write(LogWrite(is_probe=True), write_tree)
 
-    def _flush(self) -> None:
-        if not self._driver.stopped:
+    def _write_tree(self, *, flushes: bool, takes_snapshot: bool) -> None:
+        self._is_testing_disk = False
+        if self._driver.stopped:
+            return
+        if flushes:
             self._store.machine.begin_flush()
             self._driver.applier.wake()
+        if takes_snapshot:
+            self.take_snapshot(lambda _outcome: None)
 
     def take_snapshot(self, on_done: Callable[[SnapshotMeta | BaseException], None]) -> bool:
         """Start a snapshot and pass it, or the error, to ``on_done``.

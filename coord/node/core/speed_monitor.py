@@ -277,7 +277,7 @@ class SpeedMonitor:
             self._become_urgent()
             if ping.number == UNTIMED:
                 own = self._own_speeds(self._clock.monotonic_ms())
-                # A single voter makes no test writes, so count a real write that hangs.
+                # A single voter does not measure its disk, so count a real write that hangs.
                 sync_ms = max(own.sync_ms, self._log.stalled_ms)
                 self._driver.post(node, Ping(UNTIMED, sync_ms, _listed(own), False, b""))
 

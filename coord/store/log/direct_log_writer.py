@@ -149,7 +149,7 @@ class DirectLogWriter(MeasuredLogWriter):
         try:
             self._disk.write(writing.staged.record, self._file.position)
             writing.is_direct = True
-        except OSError as error:
+        except BaseException as error:  # noqa: BLE001 - handed to the loop
             writing.error = error
             self._post(partial(self._on_end, writing))
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
@@ -28,6 +29,8 @@ _LOOK_EVERY_BYTES: Final = 4 * MIB
 _FREED_PER_CALL_BYTES: Final = 16 * MIB
 """The space of a deleted snapshot becomes free gradually. This much is assumed to become free per
 call of ``writes_allowed``, which on average runs at least once per tick."""
+_MTIME_STEP_NS: Final = 2_000_000_000
+"""The coarsest resolution of modification times. Two changes this close can have the same time."""
 _HEADROOM_PER_LOG_BYTE: Final = 16
 """The disk space that one byte of log may need. A write is stored in the log, the tree and two
 snapshots, and a small write has a large overhead."""
@@ -208,15 +211,25 @@ def _snapshots_need(newest_bytes: int, tree_bytes: int) -> int:
 
 def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
     """Return a function that reads the total size of the snapshots in ``directory``. Those that are
-    being written locally count, but those that are being received do not."""
-    last = 0
+    being written locally count, but those that are being received do not.
+
+    The directory is listed again only if it has changed. A listing can need the disk, so it would
+    block the event loop of every server in a pause of shared storage.
+    """
+    last, listed_ns = 0, 0
+    files: list[Path] = []
 
     def read() -> int:
-        nonlocal last
+        nonlocal last, listed_ns, files
         # Keep the previous result if a file is renamed during the listing, or if the process has
         # run out of file descriptors.
         with contextlib.suppress(OSError):
-            last = sum(it.stat().st_size for it in directory.iterdir() if it.suffix != ".part")
+            changed_ns = directory.stat().st_mtime_ns
+            if changed_ns != listed_ns:
+                is_settled = time.time_ns() - changed_ns > _MTIME_STEP_NS
+                files = [it for it in directory.iterdir() if it.suffix != ".part"]
+                listed_ns = changed_ns if is_settled else 0
+            last = sum(it.stat().st_size for it in files)
         return last
 
     return read

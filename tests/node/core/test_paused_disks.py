@@ -12,6 +12,7 @@ from coord.node.access import NodeAccess
 from coord.raft import RaftConfig
 from coord.server.http.monitoring.health import readiness
 from coord.server.words.collect import Collector
+from coord.store.recovery.snapshot_store import SnapshotStore
 from tests.support.node.single import Peer, Single, create, get, put
 from tests.support.node.trio import Trio
 
@@ -203,6 +204,21 @@ def test_equally_slow_disks_only_delay_writes(sync_ms):
             assert not any(it.node.statistics().is_stuck for it in scene.servers)
     scene.pass_undisturbed(4 * sync_ms)
     assert all(is_written() for is_written in writes)
+
+
+@pytest.mark.uncompiled
+@pytest.mark.parametrize("sync_ms", [500, 1_000])
+def test_servers_with_slow_and_busy_disks_still_take_a_snapshot_that_is_due(sync_ms, monkeypatch):
+    scene = Scene()
+    for server in scene.servers:
+        server.sync_ms = sync_ms
+    for step in range(60):
+        scene.write()
+        scene.pass_ms(STEP_MS)
+        if step == 20:
+            monkeypatch.setattr(SnapshotStore, "should_take", lambda it: not it.kept())
+
+    assert all(it.node.housekeeping.snapshots_taken for it in scene.servers)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower", "observer"])

@@ -15,7 +15,7 @@ from coord.model import commands, requests
 from coord.model.acl import OPEN
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.datadir.reserve import ReserveFile
-from coord.store.recovery.space import RESERVE_FILE, SpaceGuard, free_bytes_of
+from coord.store.recovery.space import RESERVE_FILE, SpaceGuard, free_bytes_of, snapshot_bytes_in
 from tests.support.store.store_fixtures import OPTIONS, DirectoryMachine
 
 SIZE = 1 << 20
@@ -244,3 +244,24 @@ def test_would_allow_writes_without_predicts_the_effect_of_a_smaller_tree(
     if not guard.shortage(sizes[1]):
         sizes[0] = sizes[1]
     assert guard.writes_allowed() == is_allowed
+
+
+@pytest.mark.uncompiled
+def test_an_unchanged_snapshot_directory_is_measured_without_listing_it(tmp_path, monkeypatch):
+    """A listing blocked the event loop while the disk was paused."""
+    (tmp_path / "first").write_bytes(bytes(10))
+    os.utime(tmp_path, (1_000, 1_000))
+    measure = snapshot_bytes_in(tmp_path)
+    assert measure() == 10
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "iterdir", lambda _: pytest.fail("the directory was listed"))
+        (tmp_path / "first").write_bytes(bytes(30))
+        assert measure() == 30
+
+    (tmp_path / "second").write_bytes(bytes(5))
+    changed_ns = tmp_path.stat().st_mtime_ns
+    assert measure() == 35
+    (tmp_path / "third").write_bytes(bytes(1))
+    os.utime(tmp_path, ns=(changed_ns, changed_ns))  # As on a file system with coarse times.
+    assert measure() == 36
