@@ -120,7 +120,12 @@ def test_the_time_without_a_leader_ignores_other_work():
 )
 @pytest.mark.parametrize(
     ("last", "is_drained"),
-    [("b end i2", True), ("b kill, b exit", False), ("outage, b end i2", False)],
+    [
+        ("b end i2", True),
+        ("b pause, c begin i2, c end i2, b resume, b end i2", True),
+        ("b kill, b exit", False),
+        ("outage, b end i2", False),
+    ],
 )
 def test_silence_is_unknown_if_the_last_work_ended_without_a_fault(last, is_drained, ending):
     """Correct workers that had finished every item were told to campaign again."""

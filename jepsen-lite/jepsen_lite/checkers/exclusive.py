@@ -179,9 +179,12 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
 
 def _may_have_run_out(history: History, works: list[Work], until_ns: int) -> bool:
     """Whether the last work before ``until_ns`` ended without a fault on its copy or the servers,
-    as the last item of a queue does. Correct workers are silent after that."""
-    earlier = [work for work in works if work.begin.complete_ns < until_ns]
-    last = max(earlier, key=lambda work: work.end_ns, default=None)
+    as the last item of a queue does. Correct workers are silent after that.
+
+    Work that was taken over does not count, because a paused copy reports its end late.
+    """
+    latest = {work.begin.key: work for work in works if work.begin.complete_ns < until_ns}
+    last = max(latest.values(), key=lambda work: work.end_ns, default=None)
     return (
         last is not None
         and last.end_ns < until_ns
