@@ -223,6 +223,8 @@ def _longest_idle_ns(ops: list[Op], named: Sequence[str]) -> int:
             paused.add(op.process)
         elif op.f == "resume":
             paused.discard(op.process)
+        elif op.f not in {"begin", "end", "exit"}:
+            continue  # The leaders are unchanged, and finding them among many shards is slow.
         leaders = {work.begin.process for work in monitor.leading()}
         has_led |= bool(leaders)
         is_idle = has_led and leaders <= paused
