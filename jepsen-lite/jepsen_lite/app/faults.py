@@ -24,7 +24,7 @@ TARGETS: Final = ("leader", "any")
 STANDBY: Final = exclusive.STANDBY
 """The fault that restarts standbys. It runs first, because restarting a copy after a partition or
 pause could hide that the copy stopped campaigning."""
-STANDBY_SUMMARY: Final = "restart each copy of --app that is not at work (SIGTERM)"
+STANDBY_SUMMARY: Final = "restart each copy of --app that does not lead (SIGTERM)"
 DEFAULT: Final = (STANDBY, "app-partition", "app-term", "app-kill", "app-pause", "kill:leader")
 FIRST_EFFECT_S: Final = 1.0
 """Time for the successor to use its fencing token before the old leader's fault is healed."""
