@@ -33,6 +33,11 @@ from jepsen_lite.history import Op
 OUTCOME_WITHIN_S: Final = 5.0
 _LOOK_FOR_THREADS_S: Final = 0.25
 _STOP_WITHIN_S: Final = 0.5
+_QUICK_POLL_S: Final = 0.001
+"""The polling interval while reports follow each other closely. Each of them stops the program."""
+_BURST_S: Final = 1.0
+"""After this long without a gap in its reports, the program runs undisturbed for as long. With many
+busy shards it would otherwise fall behind until its sessions expired."""
 _SEND_S: Final = 0.15
 """How long a copy keeps running after it has sent a request. Replies are withheld meanwhile, so
 the copy's connection would time out if this were much longer."""
@@ -79,6 +84,7 @@ async def _catch(
     """
     passed: list[Op | None] = []
     is_sure = has_tripped = False
+    burst_began_s = time.monotonic()
     while time.monotonic() < deadline_s and not reports.is_decided:
         trees = {copy: copy.tree for copy in copies if copy.tree}
         are_stopped = await _stop(list(trees.values()))
@@ -89,16 +95,25 @@ async def _catch(
                     attempt = work.attempt
                     if attempt and attempt.value is not None and attempt not in passed:
                         return Held(copy, tree, work, attempt)
-        passed = [work.attempt for work in reports.monitor.active.values()]
+        passed = [work.attempt for work in reports.monitor.leading()]
         # A thread that has not halted may be writing a report. Resuming the copies below could
         # cancel the SIGSTOP for that report, so the next stop may come after the write.
         is_sure = are_stopped
         wire.close()  # Free the file descriptors of threads that have ended.
-        for tree in trees.values():
-            wire.cover(tree.known)
+        must_rest = time.monotonic() > burst_began_s + _BURST_S
+        if not must_rest:
+            for tree in trees.values():
+                wire.cover(tree.known)
         for tree in trees.values():
             tree.resume()
-        has_tripped = await _wait_tripped(wire, copies, deadline_s) or has_tripped
+        resumed_s = time.monotonic()
+        if must_rest:
+            is_sure = False
+            await reports.sleep(_BURST_S)
+        else:
+            has_tripped = await _wait_tripped(wire, copies, deadline_s) or has_tripped
+        if time.monotonic() > resumed_s + POLL_S:
+            burst_began_s = time.monotonic()
     return None
 
 
@@ -112,15 +127,15 @@ async def _stop(trees: list[ProcessTree]) -> bool:
         are_stopped = all(thread.state in "Tt" for thread in threads)
         if are_stopped or time.monotonic() > deadline_s:
             return are_stopped
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(_QUICK_POLL_S)
 
 
 async def _wait_tripped(wire: Tripwire, copies: list[Copy], deadline_s: float) -> bool:
     """Return True once a process is stopped. Return False at the deadline, or on finding a thread
     that ``wire`` does not cover."""
-    looked_s = time.monotonic()
+    began_s = looked_s = time.monotonic()
     while time.monotonic() < deadline_s:
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(_QUICK_POLL_S if time.monotonic() < began_s + POLL_S else POLL_S)
         trees = [copy.tree for copy in copies if copy.tree]
         statuses = (status_of(pid) for tree in trees for pid in tree.known)
         if any(status and status.state == "T" for status in statuses):
