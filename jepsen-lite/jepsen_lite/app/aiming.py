@@ -36,8 +36,9 @@ _STOP_WITHIN_S: Final = 0.5
 _QUICK_POLL_S: Final = 0.001
 """The polling interval while reports follow each other closely. Each of them stops the program."""
 _BURST_S: Final = 1.0
-"""After this long without a gap in its reports, the program runs undisturbed for as long. With many
-busy shards it would otherwise fall behind until its sessions expired."""
+_BURST_STOPS: Final = 30
+"""If the program is stopped more than this often within _BURST_S, it then runs undisturbed for as
+long. With many busy shards it would otherwise fall behind until its sessions expired."""
 _SEND_S: Final = 0.15
 """How long a copy keeps running after it has sent a request. Replies are withheld meanwhile, so
 the copy's connection would time out if this were much longer."""
@@ -84,7 +85,7 @@ async def _catch(
     """
     passed: list[Op | None] = []
     is_sure = has_tripped = False
-    burst_began_s = time.monotonic()
+    burst_ends_s, stops = time.monotonic() + _BURST_S, 0
     while time.monotonic() < deadline_s and not reports.is_decided:
         trees = {copy: copy.tree for copy in copies if copy.tree}
         are_stopped = await _stop(list(trees.values()))
@@ -100,20 +101,21 @@ async def _catch(
         # cancel the SIGSTOP for that report, so the next stop may come after the write.
         is_sure = are_stopped
         wire.close()  # Free the file descriptors of threads that have ended.
-        must_rest = time.monotonic() > burst_began_s + _BURST_S
+        stops += 1
+        is_burst_over = time.monotonic() > burst_ends_s
+        must_rest = is_burst_over and stops > _BURST_STOPS
         if not must_rest:
             for tree in trees.values():
                 wire.cover(tree.known)
         for tree in trees.values():
             tree.resume()
-        resumed_s = time.monotonic()
         if must_rest:
             is_sure = False
             await reports.sleep(_BURST_S)
         else:
             has_tripped = await _wait_tripped(wire, copies, deadline_s) or has_tripped
-        if time.monotonic() > resumed_s + POLL_S:
-            burst_began_s = time.monotonic()
+        if is_burst_over:
+            burst_ends_s, stops = time.monotonic() + _BURST_S, 0
     return None
 
 

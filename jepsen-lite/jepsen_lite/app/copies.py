@@ -9,6 +9,7 @@ import random
 import signal
 import time
 from collections.abc import AsyncIterator, Iterator
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -126,10 +127,11 @@ class Copy:
         is still working after another copy took over."""
         reports = self._reports
         reports.read()
+        is_running = cache(is_alive)  # The work on many shards shares one process.
         for work in reports.monitor.of_copy(self.name):
             name = work.begin.key
             pid = reports.pids[self.name, name]
-            if not is_alive(pid) if pid else tree.exit_status is not None:
+            if not is_running(pid) if pid else tree.exit_status is not None:
                 reports.mark_work(work, "exit")
             # A copy with a pending write may just be waiting to learn that the write was refused.
             elif work.successors and not self._is_paused and not work.attempt:

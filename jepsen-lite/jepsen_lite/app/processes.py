@@ -11,11 +11,15 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 _SHELLS: Final = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
+_REUSE_S: Final = 1.0
+"""For this long after a full scan of /proc, further scans skip the processes that were unrelated.
+The time is short, because process ids are reused."""
 
 
 class Status(NamedTuple):
@@ -93,12 +97,17 @@ class _Descendants:
         self._sessions = {session}
         self.known: dict[int, Status] = {}
         """The latest result of :meth:`pids`. Reading all of /proc is too slow for every poll."""
+        self._unrelated: set[int] = set()
+        self._scanned_s = 0.0
 
     def pids(self) -> set[int]:
         """Scan for the live processes in the command's Unix session, and in the sessions that
         its descendants have started."""
-        everyone = (int(path.name) for path in Path("/proc").iterdir() if path.name.isdigit())
-        table = {pid: status for pid in everyone if (status := status_of(pid))}
+        everyone = {int(path.name) for path in Path("/proc").iterdir() if path.name.isdigit()}
+        if time.monotonic() > self._scanned_s + _REUSE_S:
+            self._unrelated, self._scanned_s = set(), time.monotonic()
+        skipped = self._unrelated & everyone
+        table = {pid: status for pid in everyone - skipped if (status := status_of(pid))}
         found: set[int] = set()
         while more := {
             pid
@@ -110,6 +119,7 @@ class _Descendants:
         # Forget ended sessions, because their ids get reused.
         self._sessions = {table[pid].session for pid in found}
         self.known = {pid: table[pid] for pid in found}
+        self._unrelated = skipped | (table.keys() - found)
         return found
 
     def _family(self, pids: set[int]) -> set[int]:
