@@ -212,6 +212,7 @@ class LmdbEnvironment:
         self._env = env
         self._readonly = env.flags()["readonly"]
         self._tables: dict[str, Any] = {}
+        self._used: tuple[tuple[int, int], int] | None = None
         self.writeback = None if env.flags()["sync"] else Writeback(file)
         self.guard = FreezeGuard(None if self._readonly else file.parent)
 
@@ -305,7 +306,17 @@ class LmdbEnvironment:
             raise StorageError(f"{self.name}: sync failed: {error}") from error
 
     def used_bytes(self) -> int:
-        """The total size in bytes of the pages of the tables that have been opened so far."""
+        """The total size in bytes of the pages of the tables that have been opened so far.
+
+        The result is reused until the next commit. Beginning a transaction writes to LMDB's mapped
+        lock file, which can block while the disk is paused.
+        """
+        state = self._env.info()["last_txnid"], len(self._tables)
+        if self._used is None or self._used[0] != state:
+            self._used = state, self._count_bytes()
+        return self._used[1]
+
+    def _count_bytes(self) -> int:
         page = 0
         pages = 0
         self.guard.wait()

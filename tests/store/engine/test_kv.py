@@ -208,6 +208,16 @@ def test_used_bytes_grows_with_puts_and_shrinks_with_deletes(env: Environment) -
     assert env.used_bytes() < before + 8192
 
 
+@pytest.mark.uncompiled
+@pytest.mark.parametrize("env", [make_lmdb], ids=["lmdb"], indirect=True)
+def test_measuring_an_unchanged_file_again_needs_no_transaction(env, monkeypatch):
+    """Beginning one writes to the lock file, which blocked the event loop on a paused disk."""
+    env.table("t")
+    used = env.used_bytes()
+    monkeypatch.setattr(env.guard, "wait", lambda: pytest.fail("a transaction was begun"))
+    assert env.used_bytes() == used
+
+
 def test_the_memory_environment_rejects_a_second_write_transaction() -> None:
     """In LMDB, a second writer in the same thread would wait for ever."""
     env = MemoryEnvironment()
