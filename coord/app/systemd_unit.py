@@ -29,6 +29,8 @@ _HOMES: Final = ("/home", "/root", "/run/user")
 _MOUNTS: Final = ("RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths")
 """Settings that can undo what ProtectHome, PrivateTmp and ProtectSystem do to a path."""
 _RESTRICTIONS: Final = ("InaccessiblePaths", "ReadOnlyPaths", "TemporaryFileSystem")
+_ENVIRONMENT: Final = ("Environment", "EnvironmentFile")
+"""Settings whose variables can override the configuration file."""
 
 
 def ask_systemd() -> Unit | None:
@@ -68,8 +70,11 @@ class Unit:
 
     @property
     def unchecked(self) -> list[str]:
-        """The settings that affect paths in a way that ``hides`` and ``protects`` do not cover."""
+        """The settings that change the server's environment, or that affect paths in a way that
+        ``hides`` and ``protects`` do not cover."""
         keys = [key for key in (*_MOUNTS, *_RESTRICTIONS) if self.shown.get(key)]
+        # Newer versions of systemctl show EnvironmentFile= as EnvironmentFiles=.
+        keys += [key for key in _ENVIRONMENT if self.shown.get(key) or self.shown.get(f"{key}s")]
         if self.shown.get("ProtectSystem") != "strict":
             partial = {"ProtectSystem": ("yes", "full"), "ProtectHome": ("read-only",)}
             keys += [key for key, values in partial.items() if self.shown.get(key) in values]

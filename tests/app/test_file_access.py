@@ -352,6 +352,9 @@ def test_a_data_directory_that_links_out_of_the_units_directories_is_checked(sit
         ({"BindPaths": "/srv:/srv:rbind", "ReadWritePaths": ""}, "BindPaths="),
         ({"InaccessiblePaths": "/srv"}, "InaccessiblePaths="),
         ({"ProtectSystem": "full"}, "ProtectSystem="),
+        ({"Environment": "COORD_AUDIT_FILE=/missing/audit.log"}, "Environment="),
+        ({"EnvironmentFiles": "/etc/coord/env (ignore_errors=no)"}, "EnvironmentFile="),
+        ({"EnvironmentFile": "/etc/coord/env (ignore_errors=no)"}, "EnvironmentFile="),
         ({"DynamicUser": "yes"}, "a dynamic user"),
         ({"User": "root"}, "runs as root"),
     ],
@@ -362,6 +365,14 @@ def test_unit_settings_that_cannot_be_checked_produce_a_note(site, show, propert
     (line,) = site.check({}).splitlines()
     assert line.startswith("note: ")
     assert reason in line
+
+
+def test_the_shipped_unit_has_no_setting_that_produces_a_note():
+    text = (Path(__file__).parents[2] / "deploy/systemd/coord.service").read_text()
+    settings = dict(re.findall(r"(?m)^(\w+)=(.*)", text))
+
+    assert "ExecStart" in settings
+    assert systemd_unit.Unit(settings).unchecked == []
 
 
 @pytest.mark.parametrize(
