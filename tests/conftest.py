@@ -28,7 +28,7 @@ from xdist.scheduler import LoadGroupScheduling
 from coord.testing.plugin import coord_cluster  # noqa: F401 - works without the entry point
 from tests.support import ptrace, stacks
 
-pytest_plugins = ["tests.support.tiers"]
+pytest_plugins = ["tests.support.tiers", "tests.support.timeouts"]
 if sys.platform == "win32":
     pytest_plugins.append("tests.support.windows")
 
