@@ -101,6 +101,7 @@ def _expire_without_grace(cluster: MemoryCluster, now_s: float) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # It takes three minutes on a heavily loaded machine.
 @settings(max_examples=40)
 @given(st.sampled_from(LOCK_LEVELS), OUTAGES)
 @fast_in_virtual_time
