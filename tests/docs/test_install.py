@@ -11,7 +11,9 @@ import pytest
 PAGES = Path(__file__).parents[2] / "docs/operations"
 
 
-@pytest.mark.parametrize("page", ["deploy.md", "maintenance.md", "kerberos.md"])
+@pytest.mark.parametrize(
+    "page", ["deploy.md", "maintenance.md", "kerberos.md", "../guide/agent.md"]
+)
 def test_pip_creates_readable_files_if_root_has_a_strict_umask(page, tmp_path):
     """Otherwise the server would not start after an upgrade with the umask 027."""
     text = (PAGES / page).read_text(encoding="utf-8")
