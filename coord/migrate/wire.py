@@ -211,13 +211,10 @@ class Connection:
         if code == _LOGIN_REQUIRED:
             self._has_session = False
             raise AuthFailedError(
-                f"{self._host} requires a kind of login that this command did not present, and"
-                " exempts no superuser. For Kerberos, run kinit and add the line `kerberos` to"
-                " COORD_ZK_AUTH. If enforce.auth.schemes lists digest or x509, add"
-                " `digest:USER:PASSWORD` or pass --zk-tls-dir. This command cannot log in with"
-                " DIGEST-MD5: use `coord import zookeeper-files` or `coord export --zookeeper-dir`,"
-                " or restart ZooKeeper without sessionRequireClientSASLAuth and"
-                " enforce.auth.enabled, which admits every client"
+                f"{self._host} requires a kind of login that this command did not present. Add"
+                " `kerberos` or `digest:USER:PASSWORD` to COORD_ZK_AUTH, or pass --zk-tls-dir. If"
+                " it accepts only DIGEST-MD5, use `coord import zookeeper-files` or"
+                " `coord export --zookeeper-dir`"
             )
         self.zxid = max(self.zxid, zxid)
         return Reply(code, body)
