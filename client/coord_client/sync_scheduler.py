@@ -53,8 +53,8 @@ class SyncScheduler(Cancellable):
 
         Runs execute on reused worker threads, so signals do not interrupt them. A long run must
         return once ``is_held`` is False. Exceptions from ``work`` are logged and recorded,
-        and the schedule goes on. Scheduling raises NoAuthError, ForeignPathError, ConfigError or
-        the client's fatal error, and retries other failed requests.
+        and the schedule goes on. Scheduling retries after temporary errors, such as a lost
+        connection or a full quota. It raises all others, such as NoAuthError and ForeignPathError.
         """
         check_function("work", work)
         started: list[asyncio.Task[None]] = []

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 @click.option(
     "--moved",
     is_flag=True,
-    help="Only check, and confirm that the directory was moved while the server was stopped.",
+    help="Verify a moved directory and mark it so that the server may start. Repairs nothing.",
 )
 @context.data_options
 def repair_command(
