@@ -186,7 +186,7 @@ class Admin:
     async def why_session(
         self, session_id: int, *, timeout_s: float | None = None
     ) -> dict[str, Any]:
-        """Describe an open session, or report why it ended (retained for ten minutes).
+        """Describe an open session, or report why a recent one ended.
 
         :param session_id: The session's id, as in :attr:`Client.session_id` or
             :attr:`Stat.ephemeral_owner`.

@@ -688,7 +688,7 @@ class SyncClient:
         )
 
     def why_session(self, session_id: int, *, timeout_s: float | None = None) -> dict[str, Any]:
-        """Describe an open session, or report why it ended (retained for about ten minutes)."""
+        """Describe an open session, or report why a recent one ended."""
         return self.call(lambda inner: inner.why_session(session_id, timeout_s=timeout_s))
 
     # --- data sync -------------------------------------------------------------------------------

@@ -107,7 +107,7 @@ class NotEmptyError(RequestError):
 class SessionExpiredError(RequestError):
     """The session has ended or is unknown, or a recipe has lost its ephemeral znode.
 
-    For ten minutes after a session ends, its client can still look up its writes' results.
+    For a limited time after a session ends, its client can still look up its writes' results.
     """
 
     code = zookeeper_code = -112

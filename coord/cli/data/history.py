@@ -94,7 +94,7 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
 def why_session_command(target: Target, session: int) -> None:
     """Show whether SESSION is open, or why it ended, and its ephemeral znodes.
 
-    Ended sessions are retained for at least ten minutes.
+    Ended sessions are kept only for a limited time.
     """
 
     async def read(client: Client) -> dict[str, Any]:
