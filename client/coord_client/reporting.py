@@ -55,8 +55,9 @@ class ExclusiveWork:
     def effect(self) -> Iterator[Effect]:
         """Mark a ``with`` block that makes one write and waits for its outcome.
 
-        The write counts as refused if the block calls :meth:`Effect.refused`, or raises a
-        TransactionError for a failed guard. After any other exception its outcome is unknown.
+        The write counts as refused if the block calls :meth:`Effect.refused`, or raises the
+        TransactionError or GuardError for a guard that the server has refused. After any other
+        exception, including a GuardError that the client raises by itself, its outcome is unknown.
         Otherwise it counts as accepted. If two blocks of one object overlap, at most one has its
         outcome reported.
         """
@@ -73,8 +74,11 @@ class ExclusiveWork:
             try:
                 yield write
                 outcome = "effect"
-            except TransactionError as error:
-                if GuardError.code in error.results:
+            except (GuardError, TransactionError) as error:
+                # A recipe raises GuardError from the server's error. One without that cause only
+                # shows that the client knew of the loss, which does not fence a write.
+                answer = error.__cause__ if isinstance(error, GuardError) else error
+                if isinstance(answer, TransactionError) and GuardError.code in answer.results:
                     write.refused()
                 raise
             finally:

@@ -427,16 +427,25 @@ class RecipeSteps:
         try:
             return await self.channel.write(rq.Multi(operations))
         except TransactionError as error:
+            raise_failed_guard(error)
             raise cause_of(error) from None
+
+    def reads_acl(self, count: int) -> bool:
+        """Whether ``create_all_below`` must read the parent's ACL to create ``count`` znodes."""
+        has_rules = self._sends_rules and count <= inherit_rules.INHERITING_MAX
+        return self._acl is None and not has_rules
 
     async def _copied(self, parent: str) -> tuple[Acl, ...]:
         """Return the ACL of ``parent``, for more new children than can have a rule.
 
         Raises NoAuthError if the caller cannot copy it. Any other ACL would expose the children, or
         hide them from the recipe's other users.
+
+        Each batch needs a linearizable read, because no condition of a transaction can test that a
+        remembered ACL is current. Only SetAcl compares ``aversion``, and it is a write by an admin.
         """
         rule = Acl(0, inherit_rules.SCHEME, inherit_rules.CALLER)
-        if (acl := await self._inherited(parent, rule)) == (rule,):
+        if (acl := await self._inherited(parent, rule, ReadLevel.LINEARIZABLE)) == (rule,):
             raise NoAuthError(
                 f"cannot copy the ACL of {parent} to a batch of znodes; give the {self._kind} an "
                 "acl, or let this client read the whole ACL, which takes ADMIN there and, for a "
@@ -501,11 +510,13 @@ class RecipeSteps:
         # require their password hashes, so give everyone the permissions that the recipe needs.
         return await send((Acl(READ | rule.perms, "world", "anyone"),))
 
-    async def _inherited(self, parent: str, rule: Acl) -> tuple[Acl, ...]:
+    async def _inherited(
+        self, parent: str, rule: Acl, level: ReadLevel = ReadLevel.SESSION
+    ) -> tuple[Acl, ...]:
         """Return the ACL to send for a new child of ``parent``. ``rule`` is an ``inherit`` entry,
         which old servers reject, so an equivalent copy of the parent's ACL is preferred."""
         try:
-            entries, _ = await self.channel.read(rq.GetAcl(parent, int(ReadLevel.SESSION)))
+            entries, _ = await self.channel.read(rq.GetAcl(parent, int(level)))
         except NoAuthError:
             return (rule,)
         visible = tuple(Acl(*entry) for entry in entries)
@@ -524,6 +535,15 @@ def cause_of(error: TransactionError) -> CoordError:
     """The error of the operation that failed a transaction."""
     code = next((code for code in error.results if code != OK), None)
     return error if code is None else from_code(code, str(error))
+
+
+def raise_failed_guard(error: TransactionError) -> None:
+    """Raise GuardError if a guard failed the transaction.
+
+    Its ``__cause__`` is ``error``, which distinguishes it from a loss that the client has noticed.
+    """
+    if isinstance(cause := cause_of(error), GuardError):
+        raise cause from error
 
 
 def _failure(error: TransactionError) -> tuple[int, int]:

@@ -10,7 +10,7 @@ import pytest
 
 from coord.model.acl import ALL, CREATE, DELETE, OPEN, READ, Acl
 from coord.model.features import FEATURE_LEVEL
-from coord_client import Client, LeaderElection, WorkQueue, digest_id, errors
+from coord_client import Client, ExclusiveWork, LeaderElection, WorkQueue, digest_id, errors
 from coord_client.sync import SyncClient
 from tests.support.client.helpers import client_of
 from tests.support.client.virtual import in_virtual_time
@@ -75,6 +75,90 @@ async def test_a_former_leader_adds_nothing(cluster, items):
                 await queue.put_all(items, txn)
         assert await queue.size() == 1
         assert "/checkpoint" not in cluster.nodes
+
+
+@pytest.fixture
+def outcomes(tmp_path, monkeypatch):
+    """A function that returns the outcomes that ``ExclusiveWork.effect`` has reported."""
+    path = tmp_path / "reports.txt"
+    monkeypatch.setenv("JEPSEN_LITE_REPORTS", str(path))
+    return lambda: [line.split()[1] for line in path.read_text().splitlines()[1::2]]
+
+
+@on_old_and_new_clusters
+@pytest.mark.parametrize("batch", ["small", "large", "delayed", "first"])
+@in_virtual_time
+async def test_a_failed_guard_is_reported_as_refused_after_one_round_trip(cluster, outcomes, batch):
+    """A former leader is cancelled after that round trip, which left its fencing untested."""
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        if batch != "first":
+            await queue.size()
+        txn = client.transaction().guard("/lost", 1).put("/checkpoint", b"")
+        items = ITEMS if batch == "large" else ITEMS[:1]
+        cluster.reply_delay_s = 0.1
+        with pytest.raises(errors.GuardError), ExclusiveWork("lead", 1).effect():
+            await queue.put_all(items, txn, delay_s=int(batch == "delayed"), timeout_s=0.15)
+        assert (outcomes(), await queue.size()) == (["refused"], 0)
+
+
+@in_virtual_time
+async def test_a_leader_that_is_deposed_while_its_batch_reads_the_acl_adds_nothing(cluster):
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.size()
+        async with LeaderElection(client, "/leader", "a") as leadership:
+            guard, cluster.reply_delay_s = leadership.guard(), 0.1
+            asyncio.get_running_loop().call_later(0.05, cluster.remove, guard.path)
+            with pytest.raises(errors.GuardError):
+                await queue.put_all(ITEMS, client.transaction().add(guard))
+        assert await queue.size() == 0
+
+
+@in_virtual_time
+async def test_a_batch_that_times_out_before_its_commit_is_not_sent_later(cluster):
+    async with client_of(cluster) as client, LeaderElection(client, "/leader", "a") as leadership:
+        queue, txn = WorkQueue(client, "/q"), client.transaction().add(leadership.guard())
+        cluster.reply_delay_s = 0.1
+        with pytest.raises(errors.OperationTimeoutError):
+            await queue.put_all(ITEMS, txn, timeout_s=0.15)
+        await asyncio.sleep(5)
+        assert await queue.size() == 0
+
+
+@pytest.mark.parametrize("verb", ["ack", "retry"])
+@in_virtual_time
+async def test_a_lost_job_is_reported_as_refused_only_if_the_server_says_so(
+    cluster, outcomes, verb
+):
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"item")
+        job = await queue.get()
+        cluster.reply_delay_s = 0.1
+        cluster.remove(job.guard().path)
+        for _ in range(2):  # The second call sends nothing, because the job has ended.
+            with pytest.raises(errors.GuardError), ExclusiveWork("item", job.token).effect():
+                await getattr(job, verb)(timeout_s=0.15)
+        assert outcomes() == ["refused", "failed"]
+
+
+@in_virtual_time
+async def test_a_repeated_batch_fails_its_comparison_which_is_no_refusal(cluster, outcomes):
+    async with client_of(cluster) as client, LeaderElection(client, "/leader", "a") as leadership:
+        queue = WorkQueue(client, "/q")
+
+        async def add():
+            txn = client.transaction().add(leadership.guard())
+            txn.compare("/checkpoint", "exists", "=", operand=False).put("/checkpoint", b"3")
+            with ExclusiveWork("lead", leadership.token).effect():
+                await queue.put_all(ITEMS, txn)
+
+        await add()
+        with pytest.raises(errors.TransactionError) as caught:
+            await add()
+        assert errors.CompareError.code in caught.value.results
+        assert (outcomes(), await queue.size()) == (["effect", "failed"], len(ITEMS))
 
 
 @pytest.mark.parametrize(("verb", "path"), [("delete", "/missing"), ("create", "/q")])
@@ -171,6 +255,16 @@ async def test_a_batch_gets_the_acl_of_a_single_item(cluster, perms, acl, count)
         assert batch == [single] * count
         assert tuple(single) != OPEN
         assert list(await drain(WorkQueue(consumer, "/app/q"))) == ids
+
+
+@in_virtual_time
+async def test_a_repeated_batch_gets_the_acl_that_another_client_has_just_set(cluster):
+    async with client_of(cluster) as client, client_of(cluster) as admin:
+        queue, acl = WorkQueue(client, "/q"), [Acl(READ | CREATE, "world", "anyone")]
+        await queue.put_all(ITEMS)
+        await admin.set_acl("/q/items", acl)
+        for item in await queue.put_all(ITEMS):
+            assert list((await client.get_acl(f"/q/items/{item}"))[0]) == acl
 
 
 @in_virtual_time

@@ -219,6 +219,18 @@ async def test_number_of_round_trips_of_a_queue_in_use(cluster):
         assert await delays(queue.get()) == 4
 
 
+@pytest.mark.parametrize(("count", "acl", "trips"), [(2, None, 1), (3, OPEN, 1), (3, None, 2)])
+@in_virtual_time
+async def test_number_of_round_trips_of_a_guarded_batch(cluster, count, acl, trips):
+    async with client_of(cluster) as client, Lock(client, "/lock") as hold:
+        queue = WorkQueue(client, "/q", acl=acl)
+        await queue.size()
+        cluster.reply_delay_s = DELAY_MS / 1_000
+        txn = client.transaction().add(hold.guard())
+
+        assert await delays(queue.put_all([b"job"] * count, txn)) == trips
+
+
 @pytest.mark.slow
 @for_each_call_and_a_mix
 @fast_in_virtual_time

@@ -30,7 +30,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.paths import name_of
-from coord.model.recipe_steps import Commit, cause_of
+from coord.model.recipe_steps import Commit, cause_of, raise_failed_guard
 from coord.model.types import ReadLevel
 from coord.model.work_queues import FEW_ITEMS, ITEM, WORK_QUEUE, DeadLetter, add_items, requeue
 from coord_client._holds.cache_waits import naming_copies
@@ -41,7 +41,7 @@ from coord_client.arguments import checked_data
 from coord_client.client import Client
 from coord_client.defaults import BACKOFF_S
 from coord_client.operations import Kind
-from coord_client.recipes.batches import checked_batch, commit_with, too_large
+from coord_client.recipes.batches import add_checking_guards, checked_batch, commit_with, too_large
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold, release_on_exit
@@ -141,15 +141,16 @@ class Job(Hold):
 
             async def send(extra: tuple[rq.Operation, ...]) -> None:
                 more = (op._replace(path=sender.full(op.path)) for op in extra)
-                reply = await sender.send(rq.Multi((*operations, *more)), math.inf)
+                try:
+                    reply = await sender.send(rq.Multi((*operations, *more)), math.inf)
+                except TransactionError as error:
+                    raise_failed_guard(error)  # Before ``settle`` makes another request.
+                    raise
                 txn.committed(reply._replace(body=reply.body[: len(operations)]))
 
             try:
                 await self._delivery.settle(send)
             except TransactionError as error:
-                cause = cause_of(error)
-                if isinstance(cause, GuardError):
-                    raise cause from None
                 if NoNodeError.code in error.results[len(operations) - len(removal) :]:
                     raise GuardError(f"job {self.id} of {self._queue.path} was deleted") from None
                 raise
@@ -358,9 +359,9 @@ class WorkQueue:
         committed together at most once. Raises TooLargeError unless they fit in one transaction:
         1,000 operations, of which each item is one, and 1 MiB including the paths.
 
-        Without the queue's ``acl``, a batch of more than two items needs to read the queue's ACL.
-        If that has ``digest`` entries, this takes ADMIN permission and, for a user with roles, the
-        ``write-acl`` grant. Otherwise NoAuthError is raised.
+        Without the queue's ``acl``, a batch of more than two items takes a second round trip, to
+        read the queue's ACL. If that has ``digest`` entries, this takes ADMIN permission and, for a
+        user with roles, the ``write-acl`` grant. Otherwise NoAuthError is raised.
 
         :param items: The content of each item. If there are none, ``txn`` is still committed.
         :param txn: An uncommitted transaction, which is committed atomically with the items. A
@@ -371,27 +372,34 @@ class WorkQueue:
         :param timeout_s: The time limit in seconds. None means the client's default.
         """
         values = checked_batch(items, txn)
-        commit = None if txn is None else commit_with(self._client, txn)
         try:
-            return await self._put(values, commit, priority, delay_s, timeout_s)
+            return await self._put(values, txn, priority, delay_s, timeout_s)
         except TooLargeError as error:
             raise too_large(error) from None
 
     async def _put(
         self,
         values: Sequence[bytes],
-        commit: Commit | None,
+        txn: Operations | None,
         priority: int,
         delay_s: float,
         timeout_s: float | None,
     ) -> list[str]:
         priority = checked_int("priority", priority, 0, PRIORITY_MAX)
         _check_delay(delay_s)
-        if not values and commit is None:
+        if not values and txn is None:
             return []
-        add = partial(_add_items, self._dir, values, priority, delay_s, commit=commit)
+
+        async def add(commit: Commit | None) -> list[str]:
+            step = partial(_add_items, self._dir, values, priority, delay_s, commit=commit)
+            return await self._dir.run(step, at_most_once=True)
+
         async with self._dir.timeout("put to", timeout_s, definite=False):
-            return await self._dir.run(add, at_most_once=True)
+            if txn is None:
+                return await add(None)
+            if delay_s or not self._dir.is_prepared or self._dir.steps().reads_acl(len(values)):
+                return await add_checking_guards(self._client, txn, add)
+            return await add(commit_with(self._client, txn))
 
     @enterable
     async def get(self, timeout_s: float | None = None) -> Job:
