@@ -116,6 +116,15 @@ def test_the_time_without_a_leader_ignores_other_work():
 
 
 @pytest.mark.parametrize(
+    ("events", "named", "missing"),
+    [(START, ["lead"], "a leader"), ("a begin lead", [], "a leader"), (START, [], "any name")],
+)
+def test_work_under_several_names_is_not_called_a_leader(events, named, missing):
+    figures = exclusive.check(history_of(f"{events}, {END}", *named)).figures
+    assert exclusive.idle_label(figures).endswith(missing)
+
+
+@pytest.mark.parametrize(
     "ending", [LONG_END, f"{ALONE}, a idle 30, a kill, a exit, a start, a begin i3, t stop"]
 )
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from collections import deque
 from typing import Final
 
 from jepsen_lite.checkers import stale_writes
-from jepsen_lite.checkers.exclusive import conclusion
+from jepsen_lite.checkers.exclusive import conclusion, idle_label
 from jepsen_lite.run import Result
 from jepsen_lite.verdict import Verdict
 from jepsen_lite.wording import counted
@@ -31,7 +31,7 @@ def lines(result: Result) -> list[str]:
     text += [f"  {note}" for note in judgement.notes if note not in first]
     if judgement.figures:
         text.append(
-            f"{counted(result.figures['strikes'], 'fault')}; longest time without a leader"
+            f"{counted(result.figures['strikes'], 'fault')}; {idle_label(judgement.figures)}"
             f" {judgement.figures['longest_without_leader_s']:.1f} s"
         )
     if stalled_s := judgement.figures.get("stalled_s"):

@@ -42,10 +42,11 @@ _UNTESTED: Final = {
         " expired session rejects a write",
         depends_on_timing=True,
         rare_causes="If the write was cancelled, let a new leader write at once instead of sleeping"
-        " first. In Go, do not cancel a write when the leadership is lost, and start its timeout"
-        " after reporting attempt. In Java, an interrupt such as LeaderSelector's hides the"
-        " outcome, so call Thread.interrupted() after reporting attempt, and stop after the write"
-        " if it returned true.",
+        " first. With asyncio, where the write ends with CancelledError, make no other request"
+        " between the start of effect() and the write. In Go, do not cancel a write when the"
+        " leadership is lost, and start its timeout after reporting attempt. In Java, an interrupt"
+        " such as LeaderSelector's hides the outcome, so call Thread.interrupted() after reporting"
+        " attempt, and stop after the write if it returned true.",
     ),
     "holds_unopposed": _Obstacle(
         "a write was held back, but no successor reported a write with a higher token within"
