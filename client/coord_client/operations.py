@@ -160,7 +160,7 @@ def note_later_writes(operations: Iterable[Operation]) -> None:
 
 class Fate:
     """The Waiter of a RESULT_OF request, which resolves a write whose outcome was unknown when its
-    session ended. Servers keep such results for about ten minutes."""
+    session ended. Servers keep such results for a limited time."""
 
     def __init__(self, session_id: int, secret: bytes, write: Operation) -> None:
         assert write.seq > 0

@@ -16,7 +16,7 @@ import signal
 import pytest
 
 CLEANUP_S = 30
-"""The time between alarms. A test or fixture can catch one, or loop again while it cleans up."""
+"""The time between alarms. A test or fixture can catch one, and a test can loop as it unwinds."""
 
 
 class Expired(KeyboardInterrupt):

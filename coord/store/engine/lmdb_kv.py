@@ -313,10 +313,12 @@ class LmdbEnvironment:
         """
         state = self._env.info()["last_txnid"], len(self._tables)
         if self._used is None or self._used[0] != state:
-            self._used = state, self._count_bytes()
+            self._used = self._count_bytes()
         return self._used[1]
 
-    def _count_bytes(self) -> int:
+    def _count_bytes(self) -> tuple[tuple[int, int], int]:
+        """Return the measured state and its size. A commit on another thread shows in ``info``
+        before a new transaction can see it, so the state is taken from the transaction."""
         page = 0
         pages = 0
         self.guard.wait()
@@ -325,7 +327,7 @@ class LmdbEnvironment:
                 stat = txn.stat(handle)
                 page = stat["psize"]
                 pages += stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
-        return page * pages
+            return (txn.id(), len(self._tables)), page * pages
 
     @contextmanager
     def copy(self, txn: ReadTxn) -> Iterator[BinaryIO]:

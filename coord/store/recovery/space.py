@@ -216,7 +216,8 @@ def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
     The directory is listed again only if it has changed. A listing can need the disk, so it would
     block the event loop of every server in a pause of shared storage.
     """
-    last, listed_ns = 0, 0
+    last = 0
+    listed_ns: int | None = None
     files: list[Path] = []
 
     def read() -> int:
@@ -228,7 +229,7 @@ def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
             if changed_ns != listed_ns:
                 is_settled = time.time_ns() - changed_ns > _MTIME_STEP_NS
                 files = [it for it in directory.iterdir() if it.suffix != ".part"]
-                listed_ns = changed_ns if is_settled else 0
+                listed_ns = changed_ns if is_settled else None
             last = sum(it.stat().st_size for it in files)
         return last
 

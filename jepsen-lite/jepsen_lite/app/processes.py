@@ -136,6 +136,7 @@ class _Descendants:
     def kill(self) -> None:
         """Kill every process that we may signal. They are stopped first, so that none reacts to
         another's death."""
+        self._unrelated = set()
         self.pause()
         _send(self.pids(), signal.SIGKILL)
 
