@@ -12,6 +12,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from functools import partial
+from pathlib import Path
 from queue import Empty, SimpleQueue
 
 late_handlers = []
@@ -60,10 +61,23 @@ async def main():
         await LeaderElection(client, PATH, "old").run_forever(lead_async)
 
 
+def wait_until_main_sleeps():
+    """Wait until the main thread has ended, and sleeps in its wait for the other threads.
+
+    Python does not run the handler of a signal that arrives just as that wait begins.
+    """
+    threading.main_thread().join()
+    status = Path(f"/proc/self/task/{os.getpid()}/stat")
+    while True:
+        threading.Event().wait(0.01)  # The main thread needs the interpreter lock to get there.
+        if not status.exists() or status.read_bytes().rpartition(b")")[2].split()[0] == b"S":
+            return
+
+
 def lead(leadership):
     """Lead until interrupted or closed."""
     if STYLE.startswith("thread-after-main"):
-        threading.main_thread().join()
+        wait_until_main_sleeps()
     report = reports.put if STYLE in ("thread", "pool-block", "passed-on") else say
     report("leading")
     leadership.wait_lost()
