@@ -17,7 +17,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from threading import Thread
+from queue import SimpleQueue
+from threading import Lock, Thread
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Final, cast
 
@@ -42,7 +43,7 @@ which shows that the disk works."""
 class _Writing:
     """A transaction in flight."""
 
-    __slots__ = ("began_ns", "begun", "dones", "error", "is_direct", "staged", "thread")
+    __slots__ = ("began_ns", "begun", "dones", "error", "is_direct", "on_thread", "staged")
 
     def __init__(self, begun: Begun, staged: Staged, dones: list[OnDone]) -> None:
         self.begun = begun
@@ -51,10 +52,15 @@ class _Writing:
         self.began_ns = perf_counter_ns()
         self.is_direct = False
         """Whether the record was submitted as an asynchronous direct write."""
-        self.thread: Thread | None = None
-        """The thread that writes or submits the record, if the event loop does not."""
+        self.on_thread: Lock | None = None
+        """Held until the writer's thread has written or submitted the record, if it does so."""
         self.error: BaseException | None = None
         """Why writing the record failed, or None."""
+
+    def wait_for_thread(self) -> None:
+        if self.on_thread is not None:
+            self.on_thread.acquire()
+            self.on_thread = None
 
 
 class DirectLogWriter(MeasuredLogWriter):
@@ -83,6 +89,9 @@ class DirectLogWriter(MeasuredLogWriter):
         """The callback of each write in ``_queue``."""
         self._writing: _Writing | None = None
         self._finished_ns = perf_counter_ns()
+        self._jobs: SimpleQueue[tuple[Callable[[], None], Lock] | None] = SimpleQueue()
+        self._thread: Thread | None = None
+        """Runs ``_jobs``. It is kept, because starting one for each write costs much more."""
         self._is_closed = False
         self._disk = DirectFile(self._file.path, self._file.half_bytes)
         try:
@@ -116,6 +125,9 @@ class DirectLogWriter(MeasuredLogWriter):
             while self._writing is not None or self._queue:
                 self._begin_next()
                 self._wait()
+            if self._thread is not None:
+                self._jobs.put(None)
+                self._thread.join()
             self._disk.close()
 
     def _begin_next(self) -> None:
@@ -139,11 +151,32 @@ class DirectLogWriter(MeasuredLogWriter):
             return
         writing = self._writing = _Writing(begun, staged, dones)
         if len(staged.record) > self._file.room:
-            _on_thread(self._persist, writing)
+            self._on_thread(self._persist, writing)
         elif writing.began_ns - self._finished_ns >= QUIET_NS:
-            _on_thread(self._write_directly, writing)
+            self._on_thread(self._write_directly, writing)
         else:
             self._write_directly(writing)
+
+    def _on_thread(self, work: Callable[[_Writing], None], writing: _Writing) -> None:
+        if self._thread is None:
+            thread = Thread(target=self._run_jobs, name="log-writer", daemon=True)
+            try:
+                thread.start()
+            except RuntimeError:  # The process has reached its thread limit.
+                work(writing)
+                return
+            self._thread = thread
+        lock = writing.on_thread = Lock()
+        lock.acquire()
+        self._jobs.put((partial(work, writing), lock))
+
+    def _run_jobs(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            try:
+                job[0]()
+            finally:
+                job[1].release()
+                job = None  # Do not keep a large record until the next job.
 
     def _write_directly(self, writing: _Writing) -> None:
         try:
@@ -172,8 +205,7 @@ class DirectLogWriter(MeasuredLogWriter):
             self._on_end(self._writing)
 
     def _take_result(self, writing: _Writing) -> None:
-        if writing.thread is not None:
-            writing.thread.join()  # The write can complete before its submission has returned.
+        writing.wait_for_thread()  # The write can complete before its submission has returned.
         error = self._disk.result()
         if error is None:
             self._file.advance(writing.staged.record)
@@ -206,23 +238,12 @@ class DirectLogWriter(MeasuredLogWriter):
         writing = self._writing
         if writing is None:
             return
-        if writing.thread is not None:
-            writing.thread.join()
+        writing.wait_for_thread()
         if writing.is_direct:
             self._disk.wait()
             self._take_result(writing)
         self._post(partial(_report, writing.dones, self._finish(writing)))
         self._post(self._begin_next)
-
-
-def _on_thread(work: Callable[[_Writing], None], writing: _Writing) -> None:
-    thread = Thread(target=work, args=(writing,), name="log-writer")
-    try:
-        thread.start()
-    except RuntimeError:  # The process has reached its thread limit.
-        work(writing)
-    else:
-        writing.thread = thread
 
 
 def writer_of(log: RaftLog, post: Post, watch: Watch, *, direct: bool) -> MeasuredLogWriter:

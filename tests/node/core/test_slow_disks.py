@@ -158,7 +158,7 @@ def test_each_write_is_applied_once_if_the_leader_is_replaced_with_writes_unfini
     assert old.node.raft.last_index - old.node.raft.durable_index == 10
     trio.pass_ms(1_200)
     old.drops = ()
-    trio.pass_ms(4_000)
+    trio.pass_ms(4 * 1_500)  # The old leader's new entries can wait behind a test write.
 
     assert trio.leader is not old
     assert [client.reply(xid).code for xid in xids] == [0] * 10

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from threading import Event
-from unittest.mock import Mock
 
 import pytest
 
@@ -157,18 +156,21 @@ def test_the_log_is_written_when_no_thread_can_start(bench, monkeypatch):
 @pytest.mark.parametrize("bench", [redo_log_env], ids=["small"], indirect=True)
 def test_close_waits_for_a_commit_that_runs_on_a_thread(bench, monkeypatch, tmp_path):
     """The commit would otherwise be reported as durable before it was written."""
+    persist, finish, is_finished, was_early = RedoEnvironment.persist, RaftLog.finish, Event(), []
 
-    def late_thread(target, args, **_options):
-        """A thread that makes no progress until it is joined."""
-        return Mock(join=lambda: target(*args))
+    def late_persist(*arguments):
+        was_early.append(is_finished.wait(0.1))
+        persist(*arguments)
 
-    monkeypatch.setattr("coord.store.log.direct_log_writer.Thread", late_thread)
+    monkeypatch.setattr(RedoEnvironment, "persist", late_persist)
+    monkeypatch.setattr(RaftLog, "finish", lambda *it: is_finished.set() or finish(*it))
     large = bytes(bench.env.file.half_bytes)
     bench.submit(1, large)
     bench.writer.close()
     bench.wait(1)
     bench.env.close()
 
+    assert was_early == [False]
     assert bench.done == [(1, None)]
     with closing(open_log(tmp_path / "log", map_bytes=MAP_BYTES)) as again:
         assert read_all(RaftLog(again)) == [(1, 1, large)]
