@@ -197,6 +197,7 @@ class LmdbWriteTxn(LmdbReadTxn):
         finally:
             if writeback is not None:
                 writeback.after_commit()
+        self._env.measure_again()
 
     def abort(self) -> None:
         self._txn.abort()
@@ -315,6 +316,13 @@ class LmdbEnvironment:
         if self._used is None or self._used[0] != state:
             self._used = self._count_bytes()
         return self._used[1]
+
+    def measure_again(self) -> None:
+        """Renew the result of ``used_bytes`` just after a commit, while the disk is known to work.
+        An error is left for the next call of that method to raise."""
+        if self._used is not None and self.writeback is not None:
+            with suppress(lmdb.Error):
+                self.used_bytes()
 
     def _count_bytes(self) -> tuple[tuple[int, int], int]:
         """Return the measured state and its size. A commit on another thread shows in ``info``

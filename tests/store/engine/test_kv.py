@@ -210,12 +210,15 @@ def test_used_bytes_grows_with_puts_and_shrinks_with_deletes(env: Environment) -
 
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("env", [make_lmdb], ids=["lmdb"], indirect=True)
-def test_measuring_an_unchanged_file_again_needs_no_transaction(env, monkeypatch):
+def test_measuring_a_file_again_needs_no_transaction_even_after_a_commit(env, monkeypatch):
     """Beginning one writes to the lock file, which blocked the event loop on a paused disk."""
-    env.table("t")
+    table = env.table("t")
     used = env.used_bytes()
+    with env.write() as txn:
+        txn.put(b"key", bytes(8192), db=table)
+        txn.commit()
     monkeypatch.setattr(env.guard, "wait", lambda: pytest.fail("a transaction was begun"))
-    assert env.used_bytes() == used
+    assert env.used_bytes() >= used + 8192
 
 
 def test_the_memory_environment_rejects_a_second_write_transaction() -> None:
