@@ -6,6 +6,7 @@ import asyncio
 import atexit
 import multiprocessing
 import os
+import re
 import signal
 import sys
 import threading
@@ -14,6 +15,8 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
+
+from tests.support.polling import wait_until
 
 late_handlers = []
 atexit.register(lambda: [handler() for handler in late_handlers])  # It runs after the client's.
@@ -67,11 +70,17 @@ def wait_until_main_sleeps():
     Python does not run the handler of a signal that arrives just as that wait begins.
     """
     threading.main_thread().join()
-    status = Path(f"/proc/self/task/{os.getpid()}/stat")
-    while True:
-        threading.Event().wait(0.01)  # The main thread needs the interpreter lock to get there.
-        if not status.exists() or status.read_bytes().rpartition(b")")[2].split()[0] == b"S":
-            return
+    status = Path(f"/proc/self/task/{os.getpid()}/status")
+    seen = []
+
+    def is_asleep():
+        """Compare two polls, because a wait for the interpreter lock also shows as sleep."""
+        text = status.read_bytes()
+        seen.append(re.findall(rb"(?m)^(?:State|voluntary_ctxt_switches):\s+(\w+)", text))
+        return seen[-1][0] == b"S" and seen[-2:-1] == seen[-1:]
+
+    if status.exists():
+        wait_until(is_asleep)
 
 
 def lead(leadership):
