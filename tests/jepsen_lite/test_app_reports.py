@@ -301,6 +301,39 @@ def test_hold_at_write_pauses_a_copy_between_its_attempt_report_and_the_write(
     asyncio.run(hold_often())
 
 
+@pytest.mark.slow
+def test_hold_at_write_lets_a_copy_with_busy_shards_run_until_it_leads(reports, tmp_path):
+    """Each report stops the copy, so reports without a break would keep it from all other work."""
+    program = f"""exec {sys.executable} -c 'if True:
+        import os, signal, time
+        reports = open(os.environ["JEPSEN_LITE_REPORTS"], "ab", buffering=0)
+        def write(name):
+            reports.write(b"1 attempt %b 7\\n" % name)
+            reports.write(b"1 effect %b 7\\n" % name)
+            time.sleep(0.001)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCONT])
+        reports.write(b"1 begin shard 7\\n")
+        signal.sigwait([signal.SIGCONT])  # The tester has begun to aim.
+        undisturbed = 0
+        while undisturbed < 100:
+            write(b"shard")
+            undisturbed = 0 if signal.sigtimedwait([signal.SIGCONT], 0) else undisturbed + 1
+        reports.write(b"1 begin leader 7\\n")
+        while True:
+            write(b"leader")'
+    """
+    reports.monitor = Monitor(["leader"])
+    copy = Copy(1, program, reports, tmp_path)
+
+    async def hold():
+        async with supervised(copy):
+            return await aiming.hold_at_write([copy], reports, 60)
+
+    held = asyncio.run(hold())
+    assert held
+    assert held.attempt.key == "leader"
+
+
 @pytest.mark.needs("ptrace")
 @pytest.mark.parametrize("form", WRITERS)
 @pytest.mark.parametrize("is_killed", [False, True])
