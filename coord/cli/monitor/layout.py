@@ -164,7 +164,8 @@ def _names(client: Frame) -> tuple[str, ...]:
     session to show."""
     is_single = max(client["sessions"], client["connections"] or 0) <= 1
     where = (client["server"], client["session"]) if is_single else ("", "")
-    texts = client["address" if is_single else "host"], client["user"], client["name"], *where
+    user = "?" if client["user"] is None else client["user"]
+    texts = client["address" if is_single else "host"], user, client["name"], *where
     return tuple(printable(str(text or "-")) for text in texts)
 
 

@@ -47,9 +47,10 @@ def top_command(target: Target, interval_s: float, count: int | None) -> None:
     or closing a session. Latencies are measured inside the server, and rounded to the bound of a
     histogram bucket.
 
-    A client is all the connections that share a host, client name and user. Only operators see the
-    user. With --json, a client's address, session and server are those of one of its connections,
-    the busiest on the server that it uses most.
+    A client is all the connections that share a host, client name and user. The user is "?" if you
+    are not an operator, or if the server is older than 0.11.0. With --json, a client's address,
+    session and server are those of one of its connections, the busiest on the server that it uses
+    most.
 
     Exits with 69 if no server answers at the start.
     """
@@ -63,7 +64,7 @@ async def _run(target: Target, interval_s: float, count: int | None) -> None:
         reports = await poller.poll()
         if not any(report.status for report in reports):
             found = checks.health(reports)
-            text = "\n  ".join([found.headline, *found.reasons, *found.advice])
+            text = "; ".join([found.headline, *found.reasons, *found.advice])
             raise ConnectionLostError(text, definite=True)
         frames = _frames(poller, reports, interval_s, count)
         is_terminal = sys.stdout.isatty() and os.environ.get("TERM") not in ("dumb", "unknown")

@@ -72,6 +72,7 @@ def test_an_unreachable_cluster_exits_with_69(command):
 
     assert result.exit_code == 69
     assert f"{address}: Connection refused" in result.output
+    assert "\\n" not in result.output, "a line break was escaped"
 
 
 async def test_polling_survives_the_death_of_the_named_server(coord_cluster):

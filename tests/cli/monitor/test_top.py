@@ -85,6 +85,14 @@ def test_the_sessions_that_an_old_server_reports_are_added_up():
     assert lines_of(frame)[-2].text.split()[:6] == ["10", "0", "-", "20", "-", "[fd00::9]"]
 
 
+@pytest.mark.parametrize(("user", "shown"), [("ann", "ann"), ("", "-"), (None, "?")])
+def test_an_unknown_user_is_not_shown_as_anonymous(user, shown):
+    """The remedy for an anonymous client is a firewall rule, which blocks its whole host."""
+    frame = _frame_with([_row("10.0.0.8:1", "shop", 2, user=user)])
+
+    assert lines_of(frame)[-1].text.split()[5:8] == ["10.0.0.8:1", shown, "shop"]
+
+
 def test_busy_readers_do_not_displace_a_large_writer_a_leak_or_a_client_that_reconnects():
     readers = [_row(f"10.0.0.{n}:1", f"reader-{n}", 5_000 - n) for n in range(80)]
     culprits = [
