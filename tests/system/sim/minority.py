@@ -10,7 +10,7 @@ from coord.health.speeds import LARGE_BYTES
 from tests.system.sim.degrading import degrade
 from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.plan import LINK_DEGRADATIONS
-from tests.system.sim.service import Service, serving
+from tests.system.sim.service import LARGE_US_PER_BYTE, Service, serving
 
 if TYPE_CHECKING:
     from tests.system.sim.cluster import Cluster
@@ -35,7 +35,18 @@ def bound_s(how: Degradation) -> int:
 
 def _tolerated_s(how: Degradation) -> float:
     """The delay that a fault of the leader may add to a write without causing a handover."""
-    return _narrow_link_s(how) + (ONE_LINK_S if how.one_link else 0)
+    return _narrow_link_s(how) + _forwarding_s(how) + (ONE_LINK_S if how.one_link else 0)
+
+
+def _forwarding_s(how: Degradation) -> float:
+    """Under large writes, a leader may stay if its round trips are within LARGE_US_PER_BYTE for all
+    copies. ``require_normal`` allows for the commit's round trip, but a write that a follower
+    forwards needs a second one."""
+    if how.kind != "latency" or how.one_link:
+        return 0
+    round_trip_s = how.amount / 1_000 * (2 if how.direction == "both" else 1)
+    copies_s = how.large_bytes * (how.voters - 1) * LARGE_US_PER_BYTE / US_PER_S
+    return round_trip_s if round_trip_s <= copies_s else 0
 
 
 def _narrow_link_s(how: Degradation) -> float:

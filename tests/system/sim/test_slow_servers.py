@@ -53,6 +53,10 @@ def test_each_slow_server_scenario_passes(name):
 AT_THE_LIMITS = {
     "handover-after-the-kill": (Degradation("cpu", 2, large_bytes=520_000), 1200248),
     "mild-losses": (Degradation("loss", 10, "in", one_link=True), 1200485),
+    "latency-under-large-writes": (
+        Degradation("latency", 100, "in", voters=5, servers=2, large_bytes=200_000),
+        2701040328,
+    ),
     "slow-follower-elected": (
         Degradation("slow-disk", 60, voters=5, leader=False, leader_dies=True),
         1200784,
