@@ -39,10 +39,10 @@ def _tolerated_s(how: Degradation) -> float:
 
 
 def _forwarding_s(how: Degradation) -> float:
-    """Under large writes, a leader may stay if its round trips are within LARGE_US_PER_BYTE for all
-    copies. ``require_normal`` allows for the commit's round trip, but a write that a follower
-    forwards needs a second one."""
-    if how.kind != "latency" or how.one_link:
+    """Under writes of hundreds of kilobytes, a leader may stay if its round trips are within
+    LARGE_US_PER_BYTE for all copies. ``require_normal`` allows for the commit's round trip, but a
+    write that a follower forwards needs a second one."""
+    if how.kind != "latency" or how.one_link or how.large_bytes < 200_000:
         return 0
     round_trip_s = how.amount / 1_000 * (2 if how.direction == "both" else 1)
     copies_s = how.large_bytes * (how.voters - 1) * LARGE_US_PER_BYTE / US_PER_S
