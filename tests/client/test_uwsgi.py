@@ -50,7 +50,11 @@ def version_in(log):
 
 @contextlib.contextmanager
 def uwsgi(hosts, log, options, *, at_import=False):
-    """Run two workers. Yields the first process and a function that makes a request."""
+    """Run two workers. Yields the first process and a function that makes a request.
+
+    This waits until both accept requests. A worker's znodes appear while it is still in its
+    post-fork hook, where uWSGI only prints the KeyboardInterrupt that should stop it.
+    """
     port = free_port()
     command = ["uwsgi_python3", f"--http-socket=127.0.0.1:{port}", "--processes=2", "--die-on-term"]
     command += ["--need-app", f"--wsgi-file={ROOT}/tests/client/programs/uwsgi_app.py"]
@@ -63,10 +67,11 @@ def uwsgi(hosts, log, options, *, at_import=False):
             connection.request("GET", path)
             return connection.getresponse().read().decode()
 
-    command += shlex.split(options)
+    command += [*shlex.split(options), "--hook-accepting=print:accepting"]
     with log.open("w") as output:
         process = subprocess.Popen(command, env=environment, stderr=output, start_new_session=True)
     try:
+        eventually(lambda: log.read_text().splitlines().count("accepting") == 2)
         yield process, request
     finally:
         with contextlib.suppress(ProcessLookupError):
@@ -127,9 +132,7 @@ def test_sigterm_to_the_process_group_closes_the_workers_sessions(
     log = tmp_path / "log"
     options = "--master --enable-threads --lazy-apps "
     options += shlex.join(f"--{name}={value}" for name, value in HOOKS)
-    options += " --hook-accepting=print:accepting"
     with uwsgi(coord_cluster.hosts, log, options, at_import=True) as (process, request):
-        eventually(lambda: log.read_text().splitlines().count("accepting") == 2)
         sessions = [
             client.get(f"/workers/{name}").stat.ephemeral_owner
             for name in client.group("/workers").members()
