@@ -1,7 +1,7 @@
 // Looks up sessions' client names, which most responses omit.
 
 import { get } from "/page/js/api.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, patch } from "/page/js/dom.js";
 import { shownName } from "/page/js/format.js";
 
 const PAGE = 1000;
@@ -34,8 +34,13 @@ export function shortened(name) {
 
 /** An element that shows " (name)" once the session's client name is known. */
 export function clientOf(session) {
-  const element = h("span");
-  withClientName(session, (name) => replace(element, " (", h("bdi", {}, name), ")"));
+  const key = `client-${session}`;
+  const element = h("span", { "data-key": key });
+  withClientName(session, (name) => {
+    // `patch` may have kept an earlier element in this one's place.
+    for (const one of [element, ...document.querySelectorAll(`[data-key="${key}"]`)])
+      patch(one, " (", h("bdi", {}, name), ")");
+  });
   return element;
 }
 

@@ -23,16 +23,16 @@ export function tabs(label, entries, chosen, choose) {
       text,
     ),
   );
-  const element = h("div.tabs", { role: "tablist", "aria-label": label }, buttons);
-  element.addEventListener("keydown", (event) => {
+  const onkeydown = (event) => {
     const step = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
     if (!step) return;
     event.preventDefault();
-    const at = buttons.indexOf(document.activeElement);
-    const next = (at + step + buttons.length) % buttons.length;
-    buttons[next].focus();
+    const shown = [...event.currentTarget.children];
+    const next = (shown.indexOf(document.activeElement) + step + shown.length) % shown.length;
+    shown[next].focus();
     choose(entries[next][0]);
-  });
+  };
+  const element = h("div.tabs", { role: "tablist", "aria-label": label, onkeydown }, buttons);
   element.choose = (key) => {
     for (const [at, button] of buttons.entries())
       setAttributes(button, {
@@ -52,14 +52,14 @@ export function segments(label, entries, chosen, choose, disabled = []) {
         type: "button",
         "aria-pressed": String(key === chosen),
         disabled: disabled.includes(key),
-        onclick: () => press(key),
+        onclick: (event) => press(key, event.currentTarget.parentElement),
       },
       text,
     ),
   );
-  function press(key) {
+  function press(key, group) {
     if (choose(key) === false) return; // The caller refused the switch.
-    for (const [at, button] of buttons.entries())
+    for (const [at, button] of [...group.children].entries())
       setAttributes(button, { "aria-pressed": String(entries[at][0] === key) });
   }
   return h("div.segments", { role: "group", "aria-label": label }, buttons);
@@ -94,19 +94,21 @@ export function problemBox(problem, again) {
   );
 }
 
-/** `headings` is [[text, class]]. Clicking a row calls its `open`, if any. */
+/** `headings` is [[text, class]]. Clicking a row calls its `open`, if any. Its `key` identifies it for `patch`. */
 export function table(caption, headings, rows) {
   const head = h(
     "tr",
     {},
     headings.map(([text, cls]) => h(cls ? `th.${cls}` : "th", { scope: "col" }, text)),
   );
-  const body = rows.map(({ cells, open, isSelected }) => {
+  const body = rows.map(({ key, cells, open, isSelected }) => {
     const row = h(
       isSelected ? "tr.is-selected" : "tr",
-      open
-        ? { "data-open": true, onclick: (event) => event.target.closest("a, button, input") || open() }
-        : {},
+      {
+        "data-key": key,
+        "data-open": Boolean(open),
+        onclick: open && ((event) => event.target.closest("a, button, input") || open()),
+      },
     );
     append(
       row,
@@ -132,7 +134,7 @@ export function detailList(entries) {
 export function panel(title, body, ...tools) {
   return h(
     "section.panel",
-    { "aria-label": title },
+    { "aria-label": title, "data-key": title },
     h("div.panel-head", {}, h("h2", {}, title), h("span.grow"), ...tools),
     body,
   );
