@@ -6,6 +6,10 @@ import { address } from "/page/js/paths.js";
 import { h } from "/page/js/dom.js";
 import { namedText } from "/page/js/format.js";
 
+/**
+ * Dispatches "reload" whenever the data on display may be stale: the feed has connected, resumed or
+ * lost changes, or the login has changed. Every view then reads its data again.
+ */
 class App extends EventTarget {
   constructor() {
     super();
@@ -20,6 +24,7 @@ class App extends EventTarget {
       this.pulse = detail;
       this.dispatchEvent(new Event("pulse"));
     });
+    this.live.addEventListener("gap", () => this.dispatchEvent(new Event("reload")));
     // The server ends the stream when a login expires or is revoked.
     this.live.addEventListener("state", () => {
       if (this.live.state === "lost") this.refreshLogin().catch(() => {});
@@ -46,6 +51,7 @@ class App extends EventTarget {
     if (!changed) return;
     this.live.renew();
     this.dispatchEvent(new Event("login"));
+    this.dispatchEvent(new Event("reload"));
   }
 
   setAsOf(revision) {

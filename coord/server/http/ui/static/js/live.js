@@ -38,8 +38,9 @@ function nameStats(directories) {
 
 /**
  * Dispatches "state" when `state` changes to "opening", "live", "lost" or "hidden". Forwards the feed's
- * "open", "pulse", "changes" and "reset" events with their data as `detail`. "first" precedes the first
- * "open". "resumed" follows an interruption, such as a change of the user's roles.
+ * "open", "pulse", "changes" and "reset" events with their data as `detail`. Dispatches "gap" when the
+ * stream works again after a time without one, or when the server has lost changes. A new stream that
+ * only changes the subscription leaves no gap.
  */
 export class Live extends EventTarget {
   constructor(url = urlOf("/page/feed")) {
@@ -120,17 +121,14 @@ export class Live extends EventTarget {
     // Ignore EventSource's built-in "open" event, which has no data.
     if (typeof event.data !== "string") return;
     this.watch();
-    const wasInterrupted = this.attempts > 0;
+    const hadGap = this.attempts > 0 || this.state !== "live" || kind === "reset";
     this.attempts = 0;
-    const isFirst = this.token === null;
     if (event.lastEventId) this.token = event.lastEventId;
     const detail = parseResponse(event.data);
     if (kind === "changes") nameStats(detail.dirs);
     this.become("live");
-    // Changes before the first event were not reported, so data read earlier may be stale.
-    if (isFirst && kind === "open") this.dispatchEvent(new CustomEvent("first", { detail }));
     this.dispatchEvent(new CustomEvent(kind, { detail }));
-    if (wasInterrupted) this.dispatchEvent(new Event("resumed"));
+    if (hadGap) this.dispatchEvent(new Event("gap"));
   }
 
   onLost() {

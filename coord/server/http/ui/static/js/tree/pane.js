@@ -176,13 +176,6 @@ export class TreePane {
     this.loader.lookAgain();
   }
 
-  /** Marks directories loaded before `revision` as stale, because the feed starts only there. */
-  onFirstOpen(revision) {
-    for (const directory of this.tree.directories.values())
-      if (directory.revision < revision) directory.doubt();
-    this.loader.lookAgain();
-  }
-
   /** Marks every open directory as stale after the feed has lost changes. */
   onReset() {
     this.doubtAll();

@@ -39,14 +39,8 @@ export class TreeView {
     /** The path and ACL version of the selected znode's parent, as the feed last reported them. */
     this.parentAcl = null;
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(detail));
-    app.live.addEventListener("first", ({ detail }) => this.onFirstOpen(detail));
-    app.live.addEventListener("reset", () => this.onReset());
-    app.live.addEventListener("resumed", () => this.isShown && this.node.reloadActions());
-    app.addEventListener("login", () => {
-      this.rows.onReset();
-      this.children?.onLogin();
-      if (this.isShown && this.node.path) this.node.load();
-    });
+    app.addEventListener("login", () => this.children?.onLogin());
+    app.addEventListener("reload", () => this.reload());
     app.addEventListener("as-of", () => this.restart());
     app.addEventListener("restored", ({ detail: path }) => {
       location.hash = address("tree", path, { tab: this.node.tab === "history" ? "history" : "value" });
@@ -126,17 +120,10 @@ export class TreeView {
     this.node.reloadActions();
   }
 
-  onFirstOpen({ revision }) {
-    this.rows.onFirstOpen(revision);
-    this.children?.doubt(revision);
-    if (this.isShown && this.node.node && this.node.node.revision < revision) this.node.load();
-  }
-
-  /** Reloads the rows and the selected znode after the feed has lost changes. */
-  onReset() {
-    if (app.asOf !== null) return;
+  reload() {
+    if (!this.isShown) return;
     this.rows.onReset();
     this.children?.doubt();
-    if (this.isShown && this.node.path) this.node.load();
+    if (this.node.path) this.node.load();
   }
 }
