@@ -4,6 +4,7 @@
 import { parseResponse } from "/page/js/format.js";
 
 const PATIENCE_MS = 10_000;
+const UNKNOWN = "The outcome is unknown: the change may have been applied.";
 
 export class Problem extends Error {
   /** `status` is 0 if no response arrived. `code` is the API's error code. */
@@ -12,6 +13,8 @@ export class Problem extends Error {
     this.status = status;
     this.code = code;
     this.more = more;
+    /** Whether the request was a write that may have been applied. The message then says so. */
+    this.isUnknown = false;
   }
 
   get isMissing() {
@@ -24,9 +27,28 @@ export const urlOf = (route) => `.${route}`;
 
 /**
  * Sends a request and returns its parsed JSON or, with `asFile`, { blob, headers }. A `body` that is a
- * Blob is sent as it is. If `signal` cancels the request, it rejects with an AbortError.
+ * Blob is sent as it is. If `signal` cancels the request, it rejects with an AbortError. Every request
+ * but a GET and a dry run counts as a write, unless `isWrite` is false.
  */
-export async function ask(method, path, { query = {}, body, headers = {}, signal, asFile, patienceMs = PATIENCE_MS } = {}) {
+export async function ask(method, path, options = {}) {
+  const { query, body, isWrite = method !== "GET" && !query?.dry_run && !body?.dry_run } = options;
+  try {
+    return await send(method, path, options);
+  } catch (error) {
+    if (isWrite && error instanceof Problem && !isRefusal(error)) {
+      error.isUnknown = true;
+      error.message = `${error.message.replace(/[;,] the outcome is unknown|\.$/, "")}. ${UNKNOWN}`;
+    }
+    throw error;
+  }
+}
+
+/** Whether the response proves that a write was not applied. */
+function isRefusal({ status, more }) {
+  return more.definite ?? (status >= 400 && status < 500);
+}
+
+async function send(method, path, { query = {}, body, headers = {}, signal, asFile, patienceMs = PATIENCE_MS }) {
   const asked = new URLSearchParams(
     Object.entries(query)
       .flatMap(([name, values]) => [values].flat().map((value) => [name, value]))
