@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
+from itertools import islice
 from typing import Final
 
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.errors import BadArgumentsError, NodeExistsError, NoNodeError
+from coord.model.acl import USER
+from coord.model.errors import BadArgumentsError, CompareError, NodeExistsError, NoNodeError
+from coord.model.steps import Steps
 from coord.model.znode import INT32_MAX, INT32_MIN, Stat
 from coord.node.gateway.auth.disclosure import Disclosure
 from coord.revert.revisions import format_spans, spans_of
 from coord.server.http.api.acl_checks import current_permissions, hash_passwords, preview
+from coord.server.http.api.deletable import uncounted
 from coord.server.http.api.deletes import delete_all
 from coord.server.http.api.writes import (
     ANY,
@@ -22,6 +27,7 @@ from coord.server.http.api.writes import (
     perform,
 )
 from coord.server.http.backend.parents import create_with_parents
+from coord.server.http.common.errors import problem, word_of
 from coord.server.http.common.forms import (
     acl_fields,
     acl_of,
@@ -44,9 +50,11 @@ from coord.server.http.common.schemas import (
     REVISION,
     STAT,
     STORED_VALUE,
+    TEXT,
     VALUE,
     VERSION,
     ZNODE_TYPE,
+    array,
     obj,
 )
 from coord.server.http.common.waiting import wait_applied
@@ -56,6 +64,7 @@ from coord.server.http.context.calls import Call, Endpoint
 BYTES: Final = "application/octet-stream"
 RACES_MAX: Final = 16
 """The most attempts to set or create a znode that other clients keep deleting and creating."""
+UNKNOWN_USERS_MAX: Final = 200
 
 _GUARDED: Final = {"guard": PATH, "token": REVISION}
 _VALUE_BODY: Final = obj({}, STORED_VALUE)
@@ -165,15 +174,25 @@ async def delete(call: Call) -> web.StreamResponse:
     path, query = call.path, call.query
     guard = guard_of(query)
     write = checked(rq.DELETE, path, query.number("version", ANY, INT32_MIN, INT32_MAX))
+    fingerprint = query.text("fingerprint")
+    if "fingerprint" in query and not (fingerprint and query.is_set("recursive")):
+        raise BadArgumentsError("fingerprint needs recursive, and must not be empty")
     if query.is_set("recursive"):
         if write.version != ANY or SEQUENCE in call.request.headers:
             raise BadArgumentsError(f"recursive cannot be combined with version or {SEQUENCE}")
-        revisions, deleted = await delete_all(call, path, guard)
+        revisions, deleted, is_complete = await delete_all(call, path, guard, fingerprint)
     else:
         reply, _ = await perform(call, write, guard)
-        revisions, deleted = [reply.revision], 1
-    spans = format_spans(spans_of(revisions))
-    return answer({"path": path, "revision": revisions[-1], "revisions": spans, "deleted": deleted})
+        revisions, deleted, is_complete = [reply.revision], 1, True
+    done = {"revisions": format_spans(spans_of(revisions)), "deleted": deleted}
+    if not is_complete:
+        how = f"stopped after deleting {deleted} znodes" if deleted else "nothing was deleted"
+        detail = f"{how}: {uncounted(path)}"
+        code = word_of(CompareError)
+        return problem(
+            HTTPStatus.PRECONDITION_FAILED, detail, code=code, definite=not deleted, **done
+        )
+    return answer({"path": path, "revision": revisions[-1], **done})
 
 
 async def get_acl(call: Call) -> web.StreamResponse:
@@ -195,11 +214,23 @@ async def put_acl(call: Call) -> web.StreamResponse:
     await call.run(hash_passwords(call, entries))
     write = checked(rq.SET_ACL, call.path, await call.run(acl_of(entries)), version)
     if call.query.is_set("dry_run"):
-        return answer(await preview(call, write))
+        previewed = await preview(call, write)
+        return answer({**previewed, "unknown_users": await call.run(_unknown_users(call, write))})
     reply, body = await perform(call, write)
     return answer({
         "path": write.path, "revision": reply.revision, "stat": stat_fields(body[0])
     })  # fmt: skip
+
+
+def _unknown_users(call: Call, write: rq.SetAcl) -> Steps[list[str]]:
+    """The ids of the ``sasl`` entries that name no user."""
+    assert not isinstance(write.acl, str)  # Only the gateway replaces an ACL with an error text.
+    names: dict[str, None] = {}
+    for entry in write.acl:
+        if entry.scheme == USER and entry.id not in call.node.accounts.users:
+            names[entry.id] = None
+        yield
+    return list(islice(names, UNKNOWN_USERS_MAX))
 
 
 ENDPOINTS: Final = (
@@ -253,10 +284,12 @@ ENDPOINTS: Final = (
         obj(
             {"path": PATH, "revision": REVISION, "revisions": {"type": "string"}, "deleted": COUNT}
         ),
-        query={"version": VERSION, "recursive": FLAG, **_GUARDED},
+        query={"version": VERSION, "recursive": FLAG, "fingerprint": TEXT, **_GUARDED},
         notes="A `recursive` delete removes children first, and is not atomic. If it stops"
         " halfway, the error has `definite: false`. `/v1/revert/{path}` can undo the returned"
-        " `revisions`.",
+        " `revisions`. With a `fingerprint` from `/v1/deletable/{path}`, the delete stops with 412"
+        " rather than remove a znode that was not counted. That error reports the znodes `deleted`"
+        " so far, and their `revisions`.",
     ),
     Endpoint(
         "GET",
@@ -271,11 +304,12 @@ ENDPOINTS: Final = (
         "/v1/acl/{path}",
         put_acl,
         "Replace a znode's ACL; dry_run only lists the permissions that the caller would lose",
-        obj(_WRITTEN["properties"], {"lost": PERMISSION_NAMES}),
+        obj(_WRITTEN["properties"], {"lost": PERMISSION_NAMES, "unknown_users": array(TEXT)}),
         query={"version": VERSION, "dry_run": FLAG},
         body=obj({"acl": ACL}),
         notes="A `digest` entry has either a name as its `id` and a `password`, or the id"
         " `NAME:HASH` from `coord acl digest`. An id without a valid hash, such as the masked"
-        " `NAME:x`, matches no client.",
+        " `NAME:x`, matches no client. A `dry_run` also lists, as `unknown_users`, the `sasl` ids"
+        " that name no user. Only a Kerberos principal can match those.",
     ),
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -29,7 +30,7 @@ from coord.model.errors import (
     ResultUnknownError,
 )
 from coord.model.limits import MIB, REVISION_MAX
-from coord.model.paths import check_path, is_inside, join
+from coord.model.paths import check_path, is_inside
 from coord.model.steps import Steps
 from coord.model.subtrees import EXCLUDED_MAX
 from coord.node.gateway.auth.disclosure import Disclosure
@@ -41,7 +42,9 @@ from coord.revert.deletes import add_deleted
 from coord.revert.exclusions import Exclusions, check_below
 from coord.revert.exposure import KINDS, PATHS_MAX, Exposure, describe
 from coord.revert.moment import Moment
+from coord.revert.names import below, relative_to
 from coord.revert.past import (
+    Changed,
     Past,
     State,
     never_existed,
@@ -50,7 +53,7 @@ from coord.revert.past import (
     revision_before_deletes,
     value_changed,
 )
-from coord.revert.plan import Plan, plan_revert
+from coord.revert.plan import Plan, plan_revert, protection
 from coord.revert.reasons import Reason
 from coord.revert.revisions import format_spans, parse_spans, read_revisions, spans_of
 from coord.revert.saved import Saved, compare, read_copy
@@ -88,6 +91,8 @@ log = logging.getLogger(__name__)
 ZNODES_MAX: Final = 50_000
 BYTES_MAX: Final = 64 * MIB
 LISTED_MAX: Final = 1_000
+CHANGED_MAX: Final = 20
+"""The most znodes that a conflict names."""
 SHOWN_BYTES_MAX: Final = 4 * MIB
 """A preview omits further values once their total size exceeds this."""
 _ACL_ENTRY_BYTES: Final = 200
@@ -347,6 +352,7 @@ async def _preview(call: Call, wanted: _Wanted) -> web.StreamResponse:
 
 
 async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) -> dict[str, Any]:
+    read_at = call.node.views.revision
     past, plan = await _plan(call, caller, wanted)
     if until := wanted.deleted_until:
         before = await call.run(call.view(caller).start_of_deletes(wanted.path, past.since, until))
@@ -367,6 +373,7 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
         "floor": call.node.views.floor,
         "counts": counts,
         "fingerprint": await call.run(_fingerprint(wanted, plan)),
+        "read_at": read_at,
         "atomic": writes.is_atomic(plan),
         "operations": await call.run(writes.operation_count(plan)),
         "slow_counters": sum(plan.counters.values()) > writes.MANY_COUNTER_STEPS,
@@ -397,8 +404,7 @@ def _disclosure(wanted: _Wanted, changes: list[dict[str, Any]]) -> Disclosure:
             if not wanted.source:
                 paths.append(path)
             elif is_inside(path, wanted.path):  # Ancestors are not copied from the source.
-                below = path.removeprefix(wanted.path).lstrip("/")
-                paths.append(join(wanted.source, below) if below else wanted.source)
+                paths.append(below(wanted.source, relative_to(path, wanted.path)))
     return Disclosure(list(dict.fromkeys(paths)))
 
 
@@ -494,7 +500,8 @@ async def apply(call: Call) -> web.StreamResponse:
         exclude=_checked_exclusions(member(body, "exclude", list, []), call.path),
         **{name: member(body, name, bool, False) for name in _FLAGS},
     )
-    return await _apply(call, wanted, member(body, "fingerprint", str))
+    fingerprint, read_at = member(body, "fingerprint", str), member(body, "read_at", int, 0)
+    return await _apply(call, wanted, fingerprint, read_at)
 
 
 async def load(call: Call) -> web.StreamResponse:
@@ -507,19 +514,21 @@ async def load(call: Call) -> web.StreamResponse:
         raise BadArgumentsError("give dry_run for a preview, or that preview's fingerprint")
     if delete and (wanted.only_missing or not wanted.recursive):
         raise BadArgumentsError("delete needs recursive, and cannot be combined with only_missing")
+    read_at = query.number("read_at", 0)
     async with export_slot(call):
         export = await call.run(readable.read(await call.body(EXPORT_BYTES_MAX), ZNODES_MAX))
         wanted = wanted._replace(file=_File(export, from_path, delete))
-        return await (_apply(call, wanted, previewed) if previewed else _preview(call, wanted))
+        if previewed:
+            return await _apply(call, wanted, previewed, read_at)
+        return await _preview(call, wanted)
 
 
-async def _apply(call: Call, wanted: _Wanted, previewed: str) -> web.StreamResponse:
+async def _apply(call: Call, wanted: _Wanted, previewed: str, read_at: int) -> web.StreamResponse:
     async with call.services.long_work, call.caller() as caller:
         _, plan = await _plan(call, caller, wanted)
         if await call.run(_fingerprint(wanted, plan)) != previewed:
-            raise CompareError(
-                "nothing was changed: the difference is no longer the one that was previewed"
-            )
+            reason = "the difference is no longer the one that was previewed"
+            return _conflict(reason, await _changed(call, caller, wanted, plan, read_at))
         total = await call.run(writes.operation_count(plan))
         done: dict[str, Any] = {"operations": total, "applied": 0, "undo": None}
         written: list[int] = []
@@ -538,9 +547,56 @@ async def _apply(call: Call, wanted: _Wanted, previewed: str) -> web.StreamRespo
             if done["applied"]:
                 return _incomplete(wanted.path, error, done)
             if writes.is_conflict(error):
-                raise CompareError(f"nothing was changed: {writes.reason_of(error)}") from error
+                changed = await _changed(call, caller, wanted, plan, read_at)
+                return _conflict(writes.reason_of(error), changed)
             raise
     return answer({"path": wanted.path, "counts": plan.totals(), **done})
+
+
+async def _changed(
+    call: Call, caller: Caller, wanted: _Wanted, plan: Plan, read_at: int
+) -> list[str]:
+    """The znodes that have changed since the preview, or none if the history cannot tell."""
+    if not 0 < read_at <= REVISION_MAX:
+        return []
+    history, excluded = History(call, caller), Exclusions(wanted.exclude)
+    roots = {wanted.path: excluded}
+    if wanted.source:
+        originals = (below(wanted.source, relative_to(it, wanted.path)) for it in wanted.exclude)
+        roots[wanted.source] = Exclusions(originals)
+    znodes: dict[str, Changed] = {}
+    with suppress(RequestError):
+        for root, left_out in roots.items():
+            ask = left_out.reading(history.ask)
+            past = await read_past(ask, root, Moment(read_at), wanted.recursive, history.check_size)
+            znodes |= past.znodes
+    return await call.run(_likely_causes(znodes, plan))
+
+
+def _likely_causes(znodes: dict[str, Changed], plan: Plan) -> Steps[list[str]]:
+    """The paths of the znodes that a revert can write, beginning with those that ``plan`` writes.
+    The others can have caused a conflict too, by dropping out of the plan."""
+    found: dict[str, None] = {}
+    for action, path, *_ in plan.items:
+        if action != "skip" and path in znodes:
+            found[path] = None
+        yield
+    for path, znode in znodes.items():
+        states = [it for it in (znode.then, znode.now) if it]
+        if states and not any(protection(path, it) for it in states):
+            found[path] = None
+        yield
+    return list(found)
+
+
+def _conflict(reason: str, changed: list[str]) -> web.Response:
+    return problem(
+        HTTPStatus.PRECONDITION_FAILED,
+        f"nothing was changed: {reason}",
+        code=word_of(CompareError),
+        definite=True,
+        changed={"count": len(changed), "paths": changed[:CHANGED_MAX]},
+    )
 
 
 def _undo_fields(wanted: _Wanted, plan: Plan, before: int) -> dict[str, Any]:
@@ -592,6 +648,11 @@ _WANTED: Final = {
     ),
     **_FLAGS,
 }
+_READ_AT: Final = with_text(
+    REVISION,
+    "The preview's `read_at`. With it, a 412 has `changed`: the `count` and the first `paths` of"
+    " the znodes that have changed since the preview",
+)
 _UNDO: Final = obj(
     {"path": PATH, "revision": REVISION, "revisions": TEXT, "recursive": FLAG},
     {"exclude": array(PATH)},
@@ -635,6 +696,7 @@ _PREVIEW: Final = obj({
     "floor": REVISION,
     "counts": _COUNTS,
     "fingerprint": TEXT,
+    "read_at": REVISION,
     "atomic": FLAG,
     "operations": COUNT,
     "slow_counters": FLAG,
@@ -675,6 +737,7 @@ _LOAD: Final = {
     "from_path": PATH,
     "exclude": array(PATH),
     "fingerprint": TEXT,
+    "read_at": _READ_AT,
     "limit": number(1, LISTED_MAX),
 }
 
@@ -694,7 +757,7 @@ ENDPOINTS: Final = (
         apply,
         "Apply a previewed revert or copy",
         _APPLIED,
-        body=obj({"fingerprint": TEXT}, _WANTED),
+        body=obj({"fingerprint": TEXT}, {**_WANTED, "read_at": _READ_AT}),
         notes="Send the preview's arguments and `fingerprint`. The status is 412 if the"
         " difference has changed. A revert that is not `atomic` can stop halfway with 409, which"
         " reports the `applied` operations and the arguments that `undo` them.",

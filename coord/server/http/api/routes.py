@@ -13,6 +13,7 @@ from coord.server.http.api import (
     actions,
     backup,
     cluster,
+    deletable,
     drains,
     export,
     history,
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *login.ENDPOINTS,
     *nodes.ENDPOINTS,
+    *deletable.ENDPOINTS,
     *listings.ENDPOINTS,
     *subtrees.ENDPOINTS,
     *history.ENDPOINTS,
