@@ -35,17 +35,23 @@ export async function ask(method, path, options = {}) {
   try {
     return await send(method, path, options);
   } catch (error) {
-    if (isWrite && error instanceof Problem && !isRefusal(error)) {
+    if (isWrite && error instanceof Problem && !isOutcomeKnown(error)) {
       error.isUnknown = true;
-      error.message = `${error.message.replace(/[;,] the outcome is unknown|\.$/, "")}. ${UNKNOWN}`;
+      error.message = error.message.replace("; the outcome is unknown", "");
+      addSentence(error, UNKNOWN);
     }
     throw error;
   }
 }
 
-/** Whether the response proves that a write was not applied. */
-function isRefusal({ status, more }) {
-  return more.definite ?? (status >= 400 && status < 500);
+/** Whether the response says that a write was not applied, or how much of it was. */
+function isOutcomeKnown({ status, more }) {
+  return Boolean(more.applied || more.deleted) || (more.definite ?? (status >= 400 && status < 500));
+}
+
+/** Extends an error's message. The server's messages end without a full stop. */
+export function addSentence(error, sentence) {
+  error.message = `${error.message.replace(/\.$/, "")}. ${sentence}`;
 }
 
 async function send(method, path, { query = {}, body, headers = {}, signal, asFile, patienceMs = PATIENCE_MS }) {
@@ -92,7 +98,8 @@ function understood(answer, text) {
     throw new Problem(`The response is not JSON (status ${answer.status}).`, answer.status || 500);
   }
   if (answer.ok) return value;
-  const said = value?.detail ?? answer.statusText;
+  // The page offers no choice of read level.
+  const said = (value?.detail ?? answer.statusText).replace(": read with level=stale, or try", ". Try");
   throw new Problem(said || `status ${answer.status}`, answer.status, value?.code ?? "", value ?? {});
 }
 

@@ -1,7 +1,7 @@
 // Modal dialogs. On closing, the focus returns to the opener.
 
 import { app, toast } from "/page/js/app.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, patch, replace } from "/page/js/dom.js";
 import { Draft, textFields } from "/page/js/drafts.js";
 import { icon } from "/page/js/icons.js";
 import { Visit } from "/page/js/visit.js";
@@ -12,15 +12,24 @@ let opened = 0;
  * Opens a dialog, which closes when `submit(visit)` succeeds and otherwise shows the error. The user is
  * asked before changes to `entered()`, by default the text fields, are discarded. `size` is "wide", or
  * "editor" for a dialog whose value field takes the free room.
- * Returns { dialog, close, button, visit, draft }; `close` does not ask.
+ * If the outcome of a write is unknown, the dialog shows what `present(visit)` finds out.
+ *
+ * Returns { dialog, close, button, visit, draft, setReady, listen }. `close` does not ask.
+ * `setReady(false)` prevents submitting. `listen(type, act)` follows an event of `app` until the end.
  */
-export function openDialog({ title, body, note, action, tone = "primary", size, submit, entered }) {
+export function openDialog({ title, body, note, action, tone = "primary", size, submit, present, entered }) {
   const opener = document.activeElement;
   const titleId = `dialog-title-${++opened}`;
   const visit = new Visit();
   const problem = h("div.problem", { role: "alert", hidden: true });
   const button = h(`button.${tone}`, { type: "submit" }, action);
+  const listening = new AbortController();
+  const listen = (type, act) => app.addEventListener(type, act, { signal: listening.signal });
+  const state = h("div.present");
+  const showPresent = () => drawPresent(state, present, visit, setBusy);
+  listen("reload", () => state.isConnected && !problem.hidden && showPresent());
   const close = () => {
+    listening.abort();
     visit.end();
     draft.release();
     dialog.close();
@@ -49,8 +58,14 @@ export function openDialog({ title, body, note, action, tone = "primary", size, 
   );
   const dialog = h(size ? `dialog.${size}` : "dialog", { "aria-labelledby": titleId }, form);
   const draft = new Draft(entered ?? (() => textFields(form).map(({ value }) => value)));
-  const setBusy = (isBusy) => {
-    button.disabled = isBusy;
+  let [isBusy, isReady] = [false, true];
+  const setReady = (ready) => {
+    isReady = ready;
+    button.disabled = isBusy || !isReady;
+  };
+  const setBusy = (busy) => {
+    isBusy = busy;
+    setReady(isReady);
     // Text typed during the request would not be saved.
     for (const input of textFields(form)) input.readOnly = isBusy;
   };
@@ -62,12 +77,15 @@ export function openDialog({ title, body, note, action, tone = "primary", size, 
       await submit(visit);
       close();
     } catch (error) {
-      if (visit.isOver) toast(`${title} failed: ${error.message}`);
+      if (visit.isOver) toast(`${title}${error.isUnknown ? "" : " failed"}: ${error.message}`);
       replace(problem, icon("warning"), h("p", {}, error.message), error.remedy, error.needsLogin && signInButton());
       problem.hidden = false;
+      if (error.isUnknown && present) problem.append(state);
     }
     setBusy(false);
-    if (dialog.open && !dialog.contains(document.activeElement)) button.focus();
+    if (state.isConnected && !problem.hidden) showPresent();
+    if (dialog.open && !dialog.contains(document.activeElement))
+      (button.disabled ? dialog.querySelector("button") : button).focus();
   });
   dialog.addEventListener("cancel", (event) => {
     event.preventDefault();
@@ -89,7 +107,18 @@ export function openDialog({ title, body, note, action, tone = "primary", size, 
   });
   document.body.append(dialog);
   dialog.showModal();
-  return { dialog, close, button, visit, draft };
+  return { dialog, close, button, visit, draft, setReady, listen };
+}
+
+/** The state can be read again, because a write that is still under way can change it. */
+async function drawPresent(place, present, visit, setBusy) {
+  const onclick = () => drawPresent(place, present, visit, setBusy);
+  const draw = (content) => patch(place, h("p.grow", {}, content), h("button.small", { type: "button", onclick }, "Check again"));
+  draw("Reading the present state…");
+  setBusy(true); // Nobody should try again without having seen the state.
+  const reading = visit.begin("present");
+  draw(await reading.wait(present(reading)).catch((problem) => `The present state cannot be read. ${problem.message}`));
+  setBusy(false);
 }
 
 /** An error that a dialog shows with buttons. `remedies` maps each button's label to its click handler. */

@@ -2,15 +2,19 @@
 // the ACL of the nearest existing ancestor, so they are no more open than their parent.
 
 import { aclSummary, ALL, newlyGranted, OPEN } from "/page/js/acls.js";
+import { addSentence } from "/page/js/api.js";
 import { app, go, toast } from "/page/js/app.js";
 import { field, openDialog } from "/page/js/dialogs.js";
 import { debounced, h, setText } from "/page/js/dom.js";
-import { namedText } from "/page/js/format.js";
+import { counted, namedText, pathElement, when } from "/page/js/format.js";
 import { visibleAcl } from "/page/js/node/edit_acl.js";
 import { bodyOf, ValueField } from "/page/js/node/value_field.js";
-import { escaped, hasValidNames, join, parentOf, pathsTo } from "/page/js/paths.js";
+import { escaped, hasValidNames, isInside, join, nameOf, parentOf, pathsTo } from "/page/js/paths.js";
 
 const TYPING_MS = 300;
+const SEQUENCE_DIGITS = 10;
+const LISTED = 100;
+const OFFERED = 3;
 const MODES = [
   ["persistent", "persistent: kept until deleted"],
   ["persistent-sequential", "sequential: a counter is appended to the name"],
@@ -50,6 +54,7 @@ class AccessField {
     this.lockout = h("p.doubt", { role: "status", hidden: true });
     const choice = (value, text) =>
       h("label.choice", {}, h("input", { type: "radio", name: "access", value, checked: value === "parent" }), text);
+    this.own = h("span");
     this.open = choice("open", "Everybody may read or change it");
     this.open.hidden = true;
     this.element = h(
@@ -57,11 +62,16 @@ class AccessField {
       { onchange: () => this.warn() },
       h("legend", {}, "Access"),
       choice("parent", this.inherited),
-      choice("own", `Only ${app.login.user} may read or change it`),
+      choice("own", this.own),
       this.open,
       this.warning,
       this.lockout,
     );
+    this.nameUser();
+  }
+
+  nameUser() {
+    setText(this.own, `Only ${app.login.user ?? "you"} may read or change it`);
   }
 
   get chosen() {
@@ -100,6 +110,17 @@ class AccessField {
   }
 }
 
+/** The path that `typed` stands for in `parent`. Throws if it is invalid. */
+function pathOf(parent, typed) {
+  const isFull = typed.startsWith("/");
+  if (!hasValidNames(isFull ? typed.slice(1) : typed))
+    throw new Error('Enter a name, or a path such as a/b/c. None of its names can be empty, "." or "..".');
+  if (!isFull) return join(parent, typed);
+  if (typed === parent || !isInside(typed, parent))
+    throw new Error(`${namedText(typed)} is not below ${namedText(parent)}. Leave out the first slash to create it there.`);
+  return typed;
+}
+
 export function askCreate(parent) {
   const name = h("input", { required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false", autofocus: true });
   const mode = h("select", {}, MODES.map(([key, label]) => h("option", { value: key }, label)));
@@ -110,7 +131,13 @@ export function askCreate(parent) {
     ttlField.hidden = mode.value !== "persistent-ttl";
   });
   const [value, access] = [new ValueField(new Uint8Array()), new AccessField()];
-  const { visit } = openDialog({
+  /** The last create that was sent, and what `findBase` found before the first attempt at it. */
+  let sent = null;
+  const open = (path) => {
+    close();
+    go("tree", path);
+  };
+  const { visit, button, close, listen } = openDialog({
     title: `Create a znode in ${namedText(parent)}`,
     size: "editor",
     body: [
@@ -120,26 +147,77 @@ export function askCreate(parent) {
     ],
     action: "Create",
     submit: async () => {
-      if (!hasValidNames(name.value))
-        throw new Error('Enter a name, or a path such as a/b/c. None of its names can be empty, "." or "..".');
-      const path = join(parent, name.value);
+      const path = pathOf(parent, name.value);
       const body = { ...bodyOf(value.read()), mode: mode.value, acl: ACLS[access.chosen] };
       if (mode.value === "persistent-ttl") body.ttl_ms = Math.round(Number(ttl.value) * 1000);
       const found = await findBase(parent, path, visit);
       access.confirm(found);
+      sent = { path, isSequential: mode.value === "persistent-sequential", before: sent?.path === path ? sent.before : found };
       const created = await create(found.missing, path, body);
       toast(`Created ${namedText(created)}.`);
       if (!visit.isOver) go("tree", created);
     },
+    present: async (reading) => {
+      if (!sent.isSequential) return presentZnode(sent.path, reading, open);
+      const paths = await numberedSince(sent, reading);
+      if (paths.length) button.textContent = "Create another";
+      return presentNumbered(paths, open);
+    },
   });
   // Errors are ignored because submitting repeats the lookup.
-  const look = () =>
-    findBase(parent, join(parent, hasValidNames(name.value) ? name.value : "new"), visit.begin("base")).then(
+  const look = () => {
+    let path = join(parent, "new");
+    try {
+      path = pathOf(parent, name.value);
+    } catch {
+      // The name is still incomplete.
+    }
+    findBase(parent, path, visit.begin("base")).then(
       (found) => access.show(found),
       () => {},
     );
+  };
+  listen("login", () => {
+    access.nameUser();
+    look();
+  });
   name.addEventListener("input", debounced(TYPING_MS, look));
   look();
+}
+
+function openButton(path, open) {
+  return [" ", h("button.small", { type: "button", onclick: () => open(path) }, `Open ${namedText(nameOf(path))}`)];
+}
+
+async function presentZnode(path, visit, open) {
+  try {
+    const { stat } = await visibleAcl(path, visit);
+    return [pathElement(path), " exists now", stat && [", created ", when(stat.created_ms)], ".", openButton(path, open)];
+  } catch (problem) {
+    if (!problem.isMissing) throw problem;
+    return [pathElement(path), " does not exist now."];
+  }
+}
+
+/** The paths of the sequential znodes named after `path` that are newer than `before`. */
+async function numberedSince({ path, before: { stat, revision = 0, missing } }, visit) {
+  const [parent, prefix] = [parentOf(path), nameOf(path)];
+  // The next number is the count of all children that the parent ever had.
+  const next = stat && !missing.length ? (stat.children_version + stat.children) / 2 : 0;
+  const after = next > 0 ? prefix + String(next - 1).padStart(SEQUENCE_DIGITS, "0") : prefix;
+  const { children } = await visit.get(`/v1/children${escaped(parent)}`, { after, limit: LISTED }).catch((problem) => {
+    if (!problem.isMissing) throw problem;
+    return { children: [] };
+  });
+  const isNumbered = (name) => name.startsWith(prefix) && /^\d{10}$/.test(name.slice(prefix.length));
+  const isNew = (child) => !child.stat || child.stat.created_revision > revision;
+  return children.filter((child) => isNumbered(child.name) && isNew(child)).map(({ name }) => join(parent, name));
+}
+
+function presentNumbered(paths, open) {
+  if (!paths.length) return "There is no new znode with this name now.";
+  const found = counted(paths.length, "new znode has", "new znodes have");
+  return [`${paths.length === LISTED ? "At least " : ""}${found} this name now.`, paths.slice(0, OFFERED).map((path) => openButton(path, open))];
 }
 
 /**
@@ -153,7 +231,7 @@ async function create(parents, path, body) {
     for (const parent of parents) last = (await post(parent, { acl: body.acl })).path;
     return (await post(path, body)).path;
   } catch (error) {
-    if (last) error.message += `. The parents down to ${namedText(last)} were created.`;
+    if (last) addSentence(error, `The parents down to ${namedText(last)} were created.`);
     throw error;
   }
 }

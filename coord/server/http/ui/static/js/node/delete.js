@@ -1,104 +1,199 @@
-// The delete dialog, which lists the affected znodes before the user confirms.
+// The delete dialog. It counts and lists the affected znodes, and deletes no others.
 
+import { addSentence } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { openDialog } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
 import { clientOf } from "/page/js/clients.js";
+import { problemBox } from "/page/js/controls.js";
 import { bytes as size, count, counted, namedText, pathElement, sessionName } from "/page/js/format.js";
-import { undoButton } from "/page/js/node/restore.js";
+import { listed as named, undoButton } from "/page/js/node/restore.js";
 import { isConflict, writeAllSeen } from "/page/js/node/seen.js";
 import { escaped, join, parentOf } from "/page/js/paths.js";
 import { Visit } from "/page/js/visit.js";
 
 const NAMED = 50;
+const PROTECTED_MAX = 20;
 const RECURSIVE_MAX = 10_000;
 const LEAVES_AT_ONCE = 100;
+const COUNTED_AT_ONCE = 4;
+const PATIENCE = { patienceMs: 60_000 };
 const NOT_ATOMIC = "The deletion is not atomic.";
 
-const hasChildren = ({ stat }) => stat.children > 0;
+const hasChildren = (node) => node.count > 1;
+const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
+const routeOf = ({ path }) => `/v1/deletable${escaped(path)}`;
 
 /**
  * `nodes` is one znode, or several with the same parent. `done()` is called once they are deleted and
  * the dialog closes.
  */
 export function askDelete(nodes, done) {
-  const isOne = nodes.length === 1;
-  const path = isOne ? nodes[0].path : parentOf(nodes[0].path);
-  const isRecursive = nodes.some(hasChildren);
-  const what = h("div", {}, h("p.muted", {}, "Counting znodes…"));
-  const typed = h("input", {
-    autocomplete: "off",
-    autocapitalize: "off",
-    spellcheck: "false",
-    autofocus: true,
-    "aria-label": `Type ${path} to confirm`,
-  });
-  const request = `Type the ${isOne ? "path" : "parent's path"} to confirm `;
-  const confirm = h("div.field", {}, h("label", {}, request, h("span.mono.muted.name", {}, namedText(path))), typed);
-  const deletion = new Deletion(path, nodes);
-  const { button, visit, dialog } = openDialog({
-    title: isOne ? `Delete ${namedText(path)}` : `Delete ${count(nodes.length)} children of ${namedText(path)}`,
-    body: [
-      what,
-      h("p.muted", {}, "While the history lasts, the parent's Deleted tab can restore all but ephemeral znodes."),
-      isRecursive && confirm,
-    ],
-    action: isRecursive && isOne ? "Delete subtree" : "Delete",
-    tone: "danger",
-    entered: () => null, // A typed confirmation is not worth keeping.
-    submit: async () => {
-      if (isRecursive && typed.value !== path) throw new Error("The path does not match.");
-      await deletion.run();
-      closed.then(done);
-    },
-  });
-  const closed = new Promise((resolve) => dialog.addEventListener("close", resolve));
-  closed.then(() => deletion.report());
-  describe(nodes, what, button, visit).catch((problem) => replace(what, h("p.bad", {}, problem.message)));
+  new DeleteDialog(nodes, done);
 }
 
-/** Deletes the znodes in steps. After a failure, running it again continues with those that are left. */
+class DeleteDialog {
+  constructor(nodes, done) {
+    this.isOne = nodes.length === 1;
+    const path = this.isOne ? nodes[0].path : parentOf(nodes[0].path);
+    this.deletion = new Deletion(path, nodes);
+    this.what = h("div.deletion", { "aria-live": "polite" });
+    this.typed = h("input", {
+      autocomplete: "off",
+      autocapitalize: "off",
+      spellcheck: "false",
+      autofocus: true,
+      "aria-label": `Type ${path} to confirm`,
+    });
+    const request = `Type the ${this.isOne ? "path" : "parent's path"} to confirm `;
+    this.confirm = h("div.field", {}, h("label", {}, request, h("span.mono.muted.name", {}, namedText(path))), this.typed);
+    const isRecursive = nodes.some(({ stat }) => stat.children);
+    this.confirm.hidden = !isRecursive;
+    this.opened = openDialog({
+      title: this.isOne ? `Delete ${namedText(path)}` : `Delete ${count(nodes.length)} children of ${namedText(path)}`,
+      body: [this.what, this.confirm],
+      action: this.actionText,
+      tone: "danger",
+      entered: () => null, // A typed confirmation is not worth keeping.
+      submit: async () => {
+        await this.submit();
+        closed.then(done);
+      },
+    });
+    const closed = new Promise((resolve) => this.opened.dialog.addEventListener("close", resolve));
+    closed.then(() => this.deletion.report());
+    this.hasFailed = false;
+    this.opened.listen("reload", () => this.hasFailed && this.survey());
+    this.survey();
+  }
+
+  get actionText() {
+    return this.isOne && !this.confirm.hidden ? "Delete subtree" : "Delete";
+  }
+
+  async submit() {
+    if (!this.confirm.hidden && this.typed.value !== this.deletion.path) throw new Error("The path does not match.");
+    try {
+      await this.deletion.run();
+    } catch (error) {
+      if (isRefusal(error)) this.typed.value = ""; // The new list needs its own confirmation.
+      if (error.isUnknown) addSentence(error, "What is left to delete is shown above.");
+      this.survey();
+      throw error;
+    }
+  }
+
+  /** Counts and shows the znodes that are left to delete. */
+  async survey() {
+    const { deletion, what, opened } = this;
+    const visit = opened.visit.begin("survey");
+    this.hasFailed = false;
+    opened.setReady(false);
+    replace(what, h("p.muted", { "aria-busy": "true" }, "Counting znodes…"));
+    let nodes;
+    try {
+      nodes = await countAll(deletion.left, visit);
+      replace(what, await this.describe(nodes, visit));
+    } catch (problem) {
+      this.hasFailed = true;
+      replace(what, problemBox(problem, () => this.survey()));
+      return;
+    }
+    deletion.left = nodes;
+    this.confirm.hidden = !nodes.some(hasChildren);
+    opened.button.textContent = this.actionText;
+    opened.setReady(nodes.length > 0 && sum(nodes.map((node) => node.count)) <= RECURSIVE_MAX);
+    if (!opened.dialog.contains(document.activeElement)) opened.dialog.querySelector("button").focus();
+  }
+
+  async describe(nodes, visit) {
+    if (!nodes.length)
+      return h("p", {}, this.isOne ? [pathElement(this.deletion.path), " no longer exists."] : "The selected children no longer exist.");
+    const [{ path, stat }] = nodes;
+    const total = sum(nodes.map((node) => node.count));
+    if (!this.isOne) {
+      const which = total > nodes.length ? "the selected children and their descendants" : "the selected children";
+      const isAtomic = total === nodes.length && total <= LEAVES_AT_ONCE;
+      return [going(total, `${which}. ${isAtomic ? "" : NOT_ATOMIC}`, nodes, nodes.length), restorable(nodes)];
+    }
+    if (total === 1) return [goingAlone(path, stat), restorable(nodes)];
+    const page = await visit.get(`/v1/children${escaped(path)}`, { limit: NAMED });
+    const listed = page.children.map((child) => ({ path: join(path, child.name), stat: child.stat }));
+    return [going(total, `this znode and its descendants, children first. ${NOT_ATOMIC}`, listed, page.stat.children), restorable(nodes)];
+  }
+}
+
+/** Returns the `stat`, `count`, `fingerprint` and `protected` descendants of each znode that still exists. */
+async function countAll(nodes, visit) {
+  const countOne = (node) =>
+    visit.get(routeOf(node), {}, PATIENCE).catch((problem) => {
+      if (!problem.isMissing) throw problem;
+    });
+  const found = [];
+  for (let at = 0; at < nodes.length; at += COUNTED_AT_ONCE)
+    found.push(...(await Promise.all(nodes.slice(at, at + COUNTED_AT_ONCE).map(countOne))));
+  return found.filter(Boolean);
+}
+
+/** Whether a delete failed because the znodes are no longer as they were shown. */
+function isRefusal(problem) {
+  return isConflict(problem) || hasGrown(problem);
+}
+
+function hasGrown({ code, more }) {
+  return code === "compare" || Boolean(more?.results?.some((result) => result.code === "not-empty"));
+}
+
+/** Deletes counted znodes in steps. */
 class Deletion {
   constructor(path, nodes) {
     this.path = path;
-    this.leaves = nodes.filter((node) => !hasChildren(node));
-    this.subtrees = nodes.filter(hasChildren);
+    /** The znodes that have yet to be deleted, as `countAll` returns them. */
+    this.left = nodes;
     this.deleted = 0;
     /** The deletion goes on if its dialog is closed, so it does not use the dialog's visit. */
     this.visit = new Visit();
     /** This deletion's revisions. Undo reverts only these, not other clients' deletes. */
     this.revisions = [];
+    /** The znodes that Undo has to leave out. */
+    this.protected = new Set();
     this.running = Promise.resolve();
   }
 
   run() {
+    const which = this.left.length > 1 ? "one of the znodes" : "the znode";
     this.running = this.steps().catch((error) => {
-      if (isConflict(error)) error.message = `Another client has changed ${this.leaves.length > 1 ? "one of the znodes" : "the znode"}.`;
-      if (this.deleted) error.message += ` ${counted(this.deleted, "znode was", "znodes were")} deleted before that.`;
-      else if (isConflict(error)) error.message += " Nothing was deleted.";
+      if (error.more?.deleted) this.record([], error.more);
+      if (isConflict(error)) error.message = `Another client has changed ${which}.`;
+      if (hasGrown(error)) error.message = "Another client has created znodes that were not counted.";
+      if (this.deleted) addSentence(error, `${counted(this.deleted, "znode was", "znodes were")} deleted before that.`);
+      else if (isRefusal(error)) addSentence(error, "Nothing was deleted.");
+      if (isRefusal(error)) addSentence(error, "Review the present state above.");
       throw error;
     });
     return this.running;
   }
 
-  /** The leaves go first, because their deletes are conditional and so the likeliest to fail. */
+  /** The leaves go first, because their deletes depend on their versions and so are the likeliest to fail. */
   async steps() {
-    while (this.leaves.length) {
-      const batch = this.leaves.slice(0, LEAVES_AT_ONCE);
+    const [subtrees, leaves] = [this.left.filter(hasChildren), this.left.filter((node) => !hasChildren(node))];
+    for (const path of protectedIn(this.left).paths) if (path !== this.path) this.protected.add(path);
+    // Each delete checks its own subtree, but by then others would be gone.
+    if (this.left.length > 1)
+      for (const node of subtrees) await this.visit.get(routeOf(node), { fingerprint: node.fingerprint }, PATIENCE);
+    while (leaves.length) {
+      const batch = leaves.splice(0, LEAVES_AT_ONCE);
       const { revision } = await writeAllSeen(batch, { op: "delete" });
-      this.record(revision, this.leaves.splice(0, batch.length).length);
+      this.record(batch, { revisions: revision, deleted: batch.length });
     }
-    for (; this.subtrees.length; this.subtrees.shift()) {
-      const [{ path, stat }] = this.subtrees;
-      // A recursive delete takes no condition, and the dialog may have been open for minutes.
-      const now = await this.visit.get(`/v1/children${escaped(path)}`, { limit: 1, stats: false });
-      if (now.stat.created_revision !== stat.created_revision) throw new Error(`Another client has recreated ${namedText(path)}.`);
-      const { revision, revisions, deleted } = await app.write("DELETE", `/v1/nodes${escaped(path)}`, { query: { recursive: true } });
-      this.record(revisions ?? revision, deleted);
+    for (const node of subtrees) {
+      const query = { recursive: true, fingerprint: node.fingerprint };
+      this.record([node], await app.write("DELETE", `/v1/nodes${escaped(node.path)}`, { query, ...PATIENCE }));
     }
   }
 
-  record(revisions, deleted) {
+  record(finished, { revisions, deleted }) {
+    this.left = this.left.filter((node) => !finished.includes(node));
     this.revisions.push(revisions);
     this.deleted += deleted;
   }
@@ -106,33 +201,25 @@ class Deletion {
   async report() {
     await this.running.catch(() => {});
     if (!this.deleted) return;
-    const undo = { path: this.path, revisions: this.revisions.join(), recursive: true };
+    const undo = { path: this.path, revisions: this.revisions.join(), recursive: true, exclude: [...this.protected] };
     toast(`Deleted ${counted(this.deleted, "znode")}.`, undoButton(undo));
   }
 }
 
-async function describe(nodes, what, button, visit) {
-  const [{ path, stat }] = nodes;
-  if (nodes.length === 1 && !stat.children) {
-    replace(what, goingAlone(path, stat));
-    return;
-  }
-  button.disabled = true;
-  let total = nodes.length;
-  try {
-    for (const node of nodes.filter(hasChildren)) total += (await visit.get(`/v1/count${escaped(node.path)}`)).count;
-  } finally {
-    button.disabled = total > RECURSIVE_MAX;
-  }
-  if (nodes.length > 1) {
-    const which = total > nodes.length ? "the selected children and their descendants" : "the selected children";
-    const isAtomic = total === nodes.length && total <= LEAVES_AT_ONCE;
-    replace(what, going(total, `${which}. ${isAtomic ? "" : NOT_ATOMIC}`, nodes, nodes.length));
-    return;
-  }
-  const { children } = await visit.get(`/v1/children${escaped(path)}`, { level: "stale", limit: NAMED });
-  const listed = children.map((child) => ({ path: join(path, child.name), stat: child.stat }));
-  replace(what, going(total, `this znode and its descendants, children first. ${NOT_ATOMIC}`, listed, stat.children));
+function protectedIn(nodes) {
+  const paths = nodes.flatMap((node) => node.protected.paths).slice(0, PROTECTED_MAX);
+  return { count: sum(nodes.map((node) => node.protected.count)), paths };
+}
+
+function restorable(nodes) {
+  const found = protectedIn(nodes);
+  const which = found.count ? "the others, except for ephemeral znodes" : "all but ephemeral znodes";
+  return [
+    found.count > 0 &&
+      h("p.doubt.wrap", {}, `You will not be able to restore ${named(found)}, or anything below, because the ACL limits what you may read.`),
+    (found.count === 0 || nodes.some((node) => !found.paths.includes(node.path))) &&
+      h("p.muted", {}, `While the history lasts, the parent's Deleted tab can restore ${which}.`),
+  ];
 }
 
 /** `listed` are the first of `length` siblings. */

@@ -2,7 +2,7 @@
 
 import { app } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
-import { h, keepFocus, replace } from "/page/js/dom.js";
+import { h, patch, replace } from "/page/js/dom.js";
 import { count, decodedElement, namedText, shownName, when } from "/page/js/format.js";
 import { historyReach } from "/page/js/history_reach.js";
 import { who } from "/page/js/node/history.js";
@@ -14,19 +14,27 @@ const LISTED = 200;
 const REST_TIMES = 4;
 const REST_MS_MIN = 1000;
 
+const loading = () => h("p.empty", { "aria-busy": "true" }, "Loading…");
+
 export class DeletedTab {
   constructor() {
     this.list = null;
+    app.addEventListener("login", () => this.isShown && patch(this.list.element, loading()));
+    app.addEventListener("reload", () => this.isShown && refresh(Object.assign(this.list, { shown: null })));
+  }
+
+  get isShown() {
+    return this.list?.visit.isOver === false;
   }
 
   draw(body, path, node, allowed, visit) {
     if (this.list?.visit !== visit || !body.contains(this.list.element)) {
-      const element = h("div.deleted", {}, h("p.empty", { "aria-busy": "true" }, "Loading…"));
+      const element = h("div.deleted", {}, loading());
       this.list = { path, element, visit, skip: recalled("deleted", path).skip ?? 0, isLoading: false };
       replace(body, element);
     }
     this.list.mayRestore = allowed.includes("create_children");
-    this.list.wanted = `${node?.stat.children_revision} ${app.login.user} ${this.list.mayRestore}`;
+    this.list.wanted = `${node?.stat.children_revision} ${node?.stat.acl_version} ${this.list.mayRestore}`;
     refresh(this.list);
   }
 }
@@ -47,16 +55,14 @@ async function refresh(list) {
 
 async function load(list) {
   const { path, element, skip, visit } = list;
+  const { user } = app.login;
   const options = { patienceMs: PATIENCE_MS };
   const content = await visit.get(`/v1/deleted${escaped(path)}`, { limit: LISTED, skip }, options).then(
     (page) => listed(page, list),
     (problem) => problemBox(problem, () => load(list)),
   );
-  if (skip !== list.skip) return; // The user has turned the page.
-  // New rows push the others down, and the focus must follow its button.
-  const label = element.contains(document.activeElement) && document.activeElement.ariaLabel;
-  keepFocus(element, () => replace(element, content));
-  if (label) [...element.querySelectorAll("[aria-label]")].find((it) => it.ariaLabel === label)?.focus();
+  // Another load follows if the page was turned or the login has changed.
+  if (skip === list.skip && user === app.login.user) patch(element, content);
 }
 
 function listed({ path, revision, deleted, truncated, history }, list) {
@@ -84,7 +90,7 @@ function pager(list, length, hasOlder) {
   const range = length ? `Deleted children ${count(skip + 1)} to ${count(skip + length)}` : "There are no older deletes";
   return h(
     "div.deleted-bar",
-    {},
+    { "data-key": "pager" },
     h("span.muted.grow", {}, range, hasOlder ? "; there are older ones." : "."),
     button("Newer", skip - LISTED, skip > 0),
     button("Older", skip + LISTED, hasOlder),
@@ -106,6 +112,7 @@ function row(entry, mayRestore) {
   const name = nameOf(path);
   const link = h("a.link.mono", { href: address("tree", path, { tab: "history" }) }, h("bdi", {}, shownName(name)));
   return {
+    key: `${revision} ${name}`,
     cells: [
       [link, decodedElement(name), entry.exists ? [" ", badge("exists again")] : null],
       when(entry.wall_ms),

@@ -1,10 +1,10 @@
 // The dialog that edits a value. A save is conditional on the version that was edited, so it cannot
 // silently overwrite another client's write.
 
-import { toast } from "/page/js/app.js";
+import { app, toast } from "/page/js/app.js";
 import { openDialog, withRemedies } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
-import { bytes as size, namedText, when } from "/page/js/format.js";
+import { namedText, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
 import { isConflict, writeSeen } from "/page/js/node/seen.js";
 import { bodyOf, ValueField } from "/page/js/node/value_field.js";
@@ -12,15 +12,11 @@ import { compareValues } from "/page/js/values/compare.js";
 import { bytesOf, isEqual } from "/page/js/values/detect.js";
 import { contentOf, packed } from "/page/js/values/gzip.js";
 
-const EDITABLE_MAX = 256 * 1024;
+const TRANSACTION_BYTES_MAX = 2 ** 20;
 
 export async function askEdit(node, visit) {
   const stored = bytesOf(node);
   const { bytes, isUnpacked, refusal } = await visit.wait(contentOf(stored));
-  if (bytes.length > EDITABLE_MAX) {
-    toast(`Use coord set --file to edit values larger than ${size(EDITABLE_MAX)}${isUnpacked ? " when unpacked" : ""}.`);
-    return;
-  }
   const toStore = (edited) => {
     if (isEqual(edited, bytes)) return stored; // Recompressing could change the bytes.
     return isUnpacked ? packed(edited) : edited;
@@ -28,7 +24,9 @@ export async function askEdit(node, visit) {
   const value = new ValueField(bytes);
   const theirs = h("section.theirs", { hidden: true, "aria-label": "The other change" });
   let seen = node;
-  const { button } = openDialog({
+  /** The values of the saves whose outcome is unknown. */
+  const unconfirmed = [];
+  const { button, draft, listen } = openDialog({
     title: `Edit ${namedText(node.path)}`,
     size: "editor",
     entered: () => value.entered(),
@@ -41,24 +39,63 @@ export async function askEdit(node, visit) {
     note: `Editing version ${node.stat.version}`,
     action: "Save",
     submit: async (dialogVisit) => {
-      try {
-        const { stat } = await writeSeen(seen, { op: "set", ...bodyOf(await toStore(value.read())) });
-        toast(`Saved as version ${stat.version}.`);
-      } catch (error) {
-        if (!isConflict(error) || dialogVisit.isOver) throw error;
-        const now = await dialogVisit.get(`/v1/nodes${escaped(seen.path)}`, { level: "stale", encoding: "base64" });
-        await showChange(theirs, node, now);
-        throw conflict(seen, now, () => {
-          seen = now;
-          button.focus();
-        });
-      }
+      const edited = await toStore(value.read());
+      const { stat } = await save(edited, dialogVisit);
+      toast(`Saved as version ${stat.version}.`);
     },
+    present: async (reading) => {
+      const now = await read(reading);
+      if (now.stat.modified_revision === seen.stat.modified_revision) return `The znode is still at version ${now.stat.version}.`;
+      if (!isOwn(now)) return `The znode now has another value, as version ${now.stat.version}.`;
+      if (isEqual(await toStore(value.read()), bytesOf(now))) draft.reset();
+      return `The znode now has your value, as version ${now.stat.version}.`;
+    },
+  });
+  const read = (from) => from.get(`/v1/nodes${escaped(node.path)}`, { encoding: "base64" });
+  /** Whether the znode's only change is a save whose outcome was unknown. */
+  const isOwn = (now) =>
+    now.stat.created_revision === seen.stat.created_revision &&
+    now.stat.version === seen.stat.version + 1 &&
+    unconfirmed.some((sent) => isEqual(sent, bytesOf(now)));
+  const save = async (edited, dialogVisit) => {
+    try {
+      return await setSeen(seen, edited);
+    } catch (error) {
+      if (error.isUnknown) unconfirmed.push(edited);
+      if (!(isConflict(error) || error.code === "bad-version") || dialogVisit.isOver) throw error;
+      const now = await read(dialogVisit);
+      if (isOwn(now)) {
+        seen = now;
+        unconfirmed.length = 0;
+        return isEqual(edited, bytesOf(now)) ? now : save(edited, dialogVisit);
+      }
+      await showChange(theirs, node, now);
+      throw conflict(seen, now, () => {
+        seen = now;
+        button.focus();
+      });
+    }
+  };
+  // The draft stays, but the new login may not be allowed to read the other change.
+  listen("login", () => {
+    replace(theirs).hidden = true;
   });
   value.onBreak = (isBroken) => {
     button.textContent = isBroken ? "Save anyway" : "Save";
   };
   value.focus();
+}
+
+/**
+ * The paths count towards a transaction's size, so the very largest values do not fit. Those are
+ * written after the check for a recreated znode, and are conditional only on the version.
+ */
+async function setSeen(seen, bytes) {
+  const body = bodyOf(bytes);
+  const pathBytes = new TextEncoder().encode(seen.path).length;
+  if (bytes.length + 2 * pathBytes <= TRANSACTION_BYTES_MAX) return writeSeen(seen, { op: "set", ...body });
+  await writeSeen(seen, { op: "check" });
+  return app.write("PUT", `/v1/nodes${escaped(seen.path)}`, { query: { version: seen.stat.version }, body });
 }
 
 /** Shows how the value has changed since the editor opened, so that the user can merge it. */

@@ -103,6 +103,8 @@ class AclEditor {
     this.addButton = h("button", { type: "button", onclick: () => this.add() }, icon("plus"), "Add entry");
     /** The request, as JSON, whose warning the user has accepted. */
     this.accepted = null;
+    /** Whether the outcome of a save is unknown. */
+    this.isUnconfirmed = false;
   }
 
   async load(visit) {
@@ -137,19 +139,37 @@ class AclEditor {
     const body = { acl: this.entries.map((entry, at) => entry.read(at + 1)) };
     const query = { version: this.stat.acl_version };
     try {
-      const { lost, stat } = await app.write("PUT", this.url, { query: { ...query, dry_run: true }, body });
+      const { lost, stat, unknown_users: unknown } = await app.write("PUT", this.url, { query: { ...query, dry_run: true }, body });
       // A recreated znode counts its ACL versions from 0 again.
-      if (stat.created_revision !== this.stat.created_revision) throw this.conflict("recreated the znode");
+      if (stat.created_revision !== this.stat.created_revision) throw this.conflict("Another client has recreated the znode");
       if (this.accepted !== JSON.stringify(body)) {
         const [lockout, exposures] = [lockoutWarning(lost), await this.exposures(body.acl)];
-        if (lockout || exposures.length) throw this.confirmation(lockout, exposures, body);
+        const warnings = [...this.unknownUsers(unknown), ...exposures];
+        if (lockout || warnings.length) throw this.confirmation(lockout, warnings, body);
       }
       const saved = await app.write("PUT", this.url, { query, body });
       toast(`Saved as ACL version ${saved.stat.acl_version}.`);
     } catch (error) {
+      this.isUnconfirmed ||= error.isUnknown;
       if (error.isMissing) error.message = "Another client has deleted the znode. Nothing was written.";
-      throw error.code === "bad-version" ? this.conflict("changed the ACL") : error;
+      if (error.code !== "bad-version") throw error;
+      throw this.conflict(this.isUnconfirmed ? "Your earlier save or another client has changed the ACL" : "Another client has changed the ACL");
     }
+  }
+
+  /** Returns a warning about the new entries that name no user. */
+  unknownUsers(names) {
+    const added = names.filter((name) => !this.stored.some(({ scheme, id }) => scheme === "sasl" && id === name));
+    if (!added.length) return [];
+    const text = `There is no user named ${added.map(namedText).join(" or ")}. Until there is, only a Kerberos principal of that name gets access.`;
+    return [{ text, remedies: {} }];
+  }
+
+  async present(visit) {
+    const { acl, stat } = await visibleAcl(this.path, visit);
+    if (acl === null) return "You may no longer see the ACL.";
+    const when = stat.acl_version === this.stat.acl_version ? "still" : "now";
+    return `The ACL is ${when} at version ${stat.acl_version}: ${aclSummary(acl)}.`;
   }
 
   /** Returns warnings, with remedies, if `acl` grants more than the current or parent ACL. */
@@ -180,10 +200,10 @@ class AclEditor {
     return found;
   }
 
-  confirmation(lockout, exposures, body) {
-    const texts = [...exposures.map(({ text }) => text), lockout, "Nothing has been saved yet."];
+  confirmation(lockout, warnings, body) {
+    const texts = [...warnings.map(({ text }) => text), lockout, "Nothing has been saved yet."];
     return withRemedies(texts.filter(Boolean).join(" "), {
-      ...Object.assign({}, ...exposures.map(({ remedies }) => remedies)),
+      ...Object.assign({}, ...warnings.map(({ remedies }) => remedies)),
       "Save anyway": ({ target }) => {
         this.accepted = JSON.stringify(body);
         target.form.requestSubmit();
@@ -208,7 +228,7 @@ class AclEditor {
         },
         (problem) => replace(target.closest(".problem").querySelector("p"), problem.message),
       );
-    return withRemedies(`Another client has ${what}. Nothing was written.`, { "Load the current ACL": load });
+    return withRemedies(`${what}. Nothing was written.`, { "Load the current ACL": load });
   }
 }
 
@@ -251,6 +271,7 @@ export async function askEditAcl(path, visit, onSaved) {
       await editor.save();
       onSaved();
     },
+    present: (reading) => editor.present(reading),
   });
   editor.entries[0].scheme.focus();
 }

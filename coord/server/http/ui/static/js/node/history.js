@@ -1,10 +1,10 @@
 // The History tab: a znode's changes, their authors, and the difference between any two values.
 
 import { mayRestore } from "/page/js/actions.js";
-import { nodeAddress } from "/page/js/app.js";
+import { app, nodeAddress } from "/page/js/app.js";
 import { badge, empty, namedSession, problemBox, table } from "/page/js/controls.js";
-import { h, keepFocus, replace } from "/page/js/dom.js";
-import { bytes as size, count, moment, shownName, when } from "/page/js/format.js";
+import { h, keep, patch, replace } from "/page/js/dom.js";
+import { bytes as size, count, moment, namedText, shownName, when } from "/page/js/format.js";
 import { address, escaped } from "/page/js/paths.js";
 import { restoreButton } from "/page/js/node/restore.js";
 import { compareValues } from "/page/js/values/compare.js";
@@ -21,108 +21,116 @@ const KINDS = {
   acl: ["access", "doubt"],
 };
 const FORMS = { json: "JSON", text: "text", msgpack: "MessagePack", hex: "bytes" };
+const HEADINGS = [["From / to", "pick"], ["Revision", "number"], ["Change"], ["Time"], ["Changed by", "author"], ["Value", "preview"], [""]];
 
 export class HistoryTab {
   constructor() {
-    this.path = null;
-    this.key = null;
-    this.changes = [];
+    Object.assign(this, { path: null, key: null, query: null, visit: null, changes: [] });
+    this.difference = h("div.difference", { tabindex: 0, role: "region", "aria-label": "Difference" });
+    /** The keys of the changes whose difference is on display, or null. */
+    this.compared = null;
+    app.addEventListener("login", () => this.isShown && this.clear(h("p.empty", { "aria-busy": "true" }, "Loading…")));
+    app.addEventListener("reload", () => this.isShown && this.load());
   }
 
+  get isShown() {
+    return this.visit?.isOver === false;
+  }
+
+  /** Each navigation brings a new `query` object, which overrides the user's choice of changes. */
   draw(body, path, node, allowed, query, visit) {
     this.mayRestore = mayRestore(allowed);
     const key = `${path} ${node?.stat.modified_revision ?? 0} ${node?.stat.acl_version ?? 0} ${this.mayRestore}`;
-    if (path !== this.path || !this.query) this.query = query;
-    this.visit = visit;
-    if (key === this.key && body.contains(this.element)) return;
-    this.path = path;
-    this.key = key;
-    this.load(body);
+    if (key === this.key && query === this.query && visit === this.visit && body.contains(this.element)) return;
+    if (query !== this.query || path !== this.path) this.chosen = query.from && query.to ? { from: query.from, to: query.to } : null;
+    if (visit !== this.visit) this.forgetDifference();
+    Object.assign(this, { body, path, key, query, visit });
+    this.load();
   }
 
-  async load(body, before) {
+  async load(before) {
     const path = this.path;
     const visit = this.visit.begin("changes");
-    let page;
     try {
-      page = await visit.get(`/v1/history${escaped(path)}`, { limit: PAGE, before, values: true });
+      let [changes, next] = [before === undefined ? [] : this.changes, before];
+      // The user may have asked for older changes before.
+      do {
+        const page = await this.read(visit, { limit: PAGE, before: next });
+        [changes, next] = [keyed([...changes, ...page.changes]), page.more ? page.next : null];
+        this.floor = page.floor;
+      } while (next !== null && changes.length < recalled("history", path).length);
+      const linked = await this.readLinked(visit, changes);
+      Object.assign(this, { changes, next, linked });
     } catch (problem) {
-      replace(body, problemBox(problem, () => this.load(body, before)));
+      this.clear(problemBox(problem, () => this.load(before)));
       return;
     }
-    this.changes = keyed(before === undefined ? page.changes : [...this.changes, ...page.changes]);
-    this.next = page.more ? page.next : null;
-    this.floor = page.floor;
-    if (this.next !== null && this.changes.length < recalled("history", path).length) {
-      await this.load(body, this.next); // The user has asked for older changes before.
-      return;
-    }
-    this.pickDefault();
-    this.drawAll(body);
+    this.drawAll();
   }
 
-  loadOlder(body) {
+  read(visit, query) {
+    return visit.get(`/v1/history${escaped(this.path)}`, { ...query, values: true });
+  }
+
+  /** Reads the chosen changes that are older than the listed ones. */
+  async readLinked(visit, changes) {
+    const found = [];
+    for (const key of Object.values(this.chosen ?? {})) {
+      const revision = /^\d{1,16}(?=-|$)/.exec(key)?.[0];
+      if (!changes.length || !(Number(revision) > this.floor && Number(revision) < changes.at(-1).revision)) continue;
+      found.push(...keyed((await this.read(visit, { limit: 1, before: BigInt(revision) + 1n })).changes));
+    }
+    return found;
+  }
+
+  loadOlder() {
     remember("history", this.path, { length: this.changes.length + 1 });
-    this.load(body, this.next);
+    this.load(this.next);
   }
 
-  /** Compares the two newest values, unless the query names others. */
-  pickDefault() {
-    const keys = this.changes.filter(hasValue).map(({ key }) => key);
-    const { from, to } = this.query;
-    if (keys.includes(from) && keys.includes(to)) this.picked = { from, to };
-    else this.picked = keys.length > 1 ? { from: keys[1], to: keys[0] } : null;
+  /** The keys of the changes to compare: the chosen ones, or else the two newest values. */
+  get picked() {
+    const [to, from] = this.changes.filter(hasValue);
+    return this.chosen ?? (from ? { from: from.key, to: to.key } : null);
   }
 
-  drawAll(body) {
-    this.difference = h("div.difference", { tabindex: 0, role: "region", "aria-label": "Difference" });
+  /** Shows `content` in place of the changes and their values. */
+  clear(content) {
+    this.forgetDifference();
+    this.show(content);
+  }
+
+  forgetDifference() {
+    this.visit?.cancel("difference");
+    this.compared = null;
+    replace(this.difference);
+  }
+
+  show(content) {
+    this.element = patch(this.body, content).firstChild;
+  }
+
+  drawAll() {
     if (!this.changes.length) {
-      this.element = empty(
-        "No history is available for this znode.",
-        `History is retained after revision ${this.floor}.`,
-      );
-      replace(body, this.element);
+      this.clear(empty("No history is available for this znode.", `History is retained after revision ${this.floor}.`));
       return;
     }
-    const headings = [
-      ["From / to", "pick"],
-      ["Revision", "number"],
-      ["Change"],
-      ["Time"],
-      ["Changed by", "author"],
-      ["Value", "preview"],
-      [""],
-    ];
-    this.element = h(
-      "div.history",
-      {},
-      table(
-        "Changes, newest first",
-        headings,
-        this.changes.map((change) => ({ cells: this.cells(change) })),
-      ),
-      this.difference,
+    const { picked } = this;
+    const rows = this.changes.map((change) => ({ key: change.key, cells: this.cells(change, picked) }));
+    const list = table("Changes, newest first", HEADINGS, rows);
+    list.append(
+      this.next !== null
+        ? h("p.empty", {}, h("button", { type: "button", onclick: () => this.loadOlder() }, "Older changes"))
+        : h("p.empty.small", {}, `No older changes. History is retained after revision ${this.floor}.`),
     );
-    if (this.next !== null)
-      this.element.firstChild.append(
-        h(
-          "p.empty",
-          {},
-          h("button", { type: "button", onclick: () => this.loadOlder(body) }, "Older changes"),
-        ),
-      );
-    else
-      this.element.firstChild.append(
-        h("p.empty.small", {}, `No older changes. History is retained after revision ${this.floor}.`),
-      );
-    keepFocus(body, () => replace(body, this.element));
+    this.show(h("div.history", {}, list, keep(this.difference)));
     this.drawDifference();
   }
 
-  cells(change) {
+  cells(change, picked) {
     const [kind, tone] = KINDS[change.kind] ?? [change.kind, ""];
     return [
-      hasValue(change) && this.picked ? this.radios(change) : "",
+      hasValue(change) && picked ? this.radios(change, picked) : "",
       String(change.revision),
       badge(kind, tone),
       when(change.wall_ms),
@@ -137,27 +145,28 @@ export class HistoryTab {
     return h("a.link", { href, title: "The whole tree as of this revision" }, "view tree");
   }
 
-  restore({ kind, revision, stat }) {
+  restore({ kind, revision, stat, isReplaced }) {
     const { path } = this;
     if (!this.mayRestore) return "";
     if (kind === "deleted")
       return restoreButton("Undo", `Undo the delete at revision ${revision}`, { path, deletedAt: revision });
+    // A restore returns to the end of a revision.
+    if (isReplaced) return h("span.faint", {}, "replaced in the same revision");
     if (revision === this.changes[0].revision || stat.owner_session) return "";
     return restoreButton("Restore", `Restore revision ${revision}`, { path, revision });
   }
 
-  radios({ key, revision }) {
+  radios({ key, revision }, picked) {
     const radio = (side, label) =>
       h("input", {
         type: "radio",
         name: side,
-        checked: this.picked[side] === key,
+        checked: picked[side] === key,
         "aria-label": `${label} revision ${revision}`,
         title: `${label} this`,
         onchange: () => {
-          this.picked[side] = key;
-          this.query = { tab: "history", ...this.picked };
-          replaceAddress(nodeAddress(this.path, this.query));
+          this.chosen = { ...this.picked, [side]: key };
+          replaceAddress(nodeAddress(this.path, { tab: "history", ...this.chosen }));
           this.drawDifference();
         },
       });
@@ -165,13 +174,25 @@ export class HistoryTab {
   }
 
   async drawDifference() {
-    const visit = this.visit.begin("difference");
-    if (!this.picked) {
-      replace(this.difference, h("p.empty", {}, "Two versions are needed for a comparison."));
+    const { picked } = this;
+    const keys = picked ? [picked.from, picked.to] : [];
+    const values = [...this.changes, ...this.linked].filter(hasValue);
+    const pair = keys.map((key) => values.find((one) => one.key === key));
+    const lacking = [...new Set(keys.filter((_, at) => !pair[at]))];
+    if (!picked || lacking.length) {
+      this.forgetDifference();
+      const why = picked
+        ? `The history has no value of this znode at revision ${namedText(lacking.join(" or "))}. History is retained after revision ${this.floor}.`
+        : "Two versions are needed for a comparison.";
+      replace(this.difference, h("p.empty", {}, why));
       return;
     }
-    replace(this.difference, h("p.empty", { "aria-busy": "true" }, "Comparing…"));
-    const [from, to] = [this.picked.from, this.picked.to].map((key) => this.changes.find((one) => one.key === key));
+    if (`${keys}` === this.compared) return;
+    // Until the new difference is ready, the heading tells which one is on display.
+    if (this.compared === null) replace(this.difference, h("p.empty", { "aria-busy": "true" }, "Comparing…"));
+    this.compared = `${keys}`;
+    const visit = this.visit.begin("difference");
+    const [from, to] = pair;
     this.fillDifference(from, to, await visit.wait(compareValues(bytesOf(from), bytesOf(to))));
   }
 
@@ -195,12 +216,19 @@ export class HistoryTab {
   }
 }
 
-/** Gives each change a unique key, because one revision can write a znode several times. */
+/**
+ * One revision can write a znode several times. This gives each change a unique `key`, and sets
+ * `isReplaced` if a later write of its revision has replaced what it wrote.
+ */
 function keyed(changes) {
-  let earlier = 0;
+  let later = 0;
+  const kinds = new Set();
   return changes.map((change, at) => {
-    earlier = change.revision === changes[at - 1]?.revision ? earlier + 1 : 0;
-    return { ...change, key: earlier ? `${change.revision}-${earlier}` : String(change.revision) };
+    later = change.revision === changes[at - 1]?.revision ? later + 1 : 0;
+    if (!later) kinds.clear();
+    const isReplaced = kinds.has("deleted") || kinds.has(change.kind === "acl" ? "acl" : "data");
+    kinds.add(change.kind);
+    return { ...change, isReplaced, key: later ? `${change.revision}-${later}` : String(change.revision) };
   });
 }
 

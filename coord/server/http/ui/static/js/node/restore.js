@@ -1,26 +1,29 @@
 // The dialog for restoring, copying or loading an export. It previews the changes and applies exactly
 // those.
 
-import { Problem } from "/page/js/api.js";
+import { addSentence } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { problemBox } from "/page/js/controls.js";
-import { openDialog } from "/page/js/dialogs.js";
-import { h, replace } from "/page/js/dom.js";
+import { field, openDialog } from "/page/js/dialogs.js";
+import { debounced, h, replace } from "/page/js/dom.js";
 import { count, counted, moment, namedPath, namedText } from "/page/js/format.js";
 import { fromBackup } from "/page/js/history_reach.js";
 import { icon } from "/page/js/icons.js";
 import { signIn } from "/page/js/login.js";
 import { changeList, summary } from "/page/js/node/restore_changes.js";
-import { escaped } from "/page/js/paths.js";
+import { escaped, isInside } from "/page/js/paths.js";
 
 /** Reading the history of a large subtree takes longer than other requests. */
 export const PATIENCE_MS = 600_000;
 const LISTED = 500;
+const TYPING_MS = 400;
 const RESTORING = { action: "Restore", done: "Restored", past: "restored", input: "history" };
 const COPYING = { action: "Copy", done: "Copied to", past: "copied", input: "subtree" };
 const LOADING = { action: "Load", done: "Loaded", past: "loaded", input: "file" };
 /** Mutually exclusive options. */
 const OPPOSITES = { keep_acls: "restore_acls", restore_acls: "keep_acls", delete: "only_missing", only_missing: "delete" };
+/** Finds the znode in the server's refusal to read or write it. */
+const BLOCKING = /^(\/.*) has changed, and an ACL|^the ACL of (\/.*) does not allow|^cannot \w+ (?:the ACL of )?(\/.*): /;
 
 export function restoreButton(text, label, target) {
   return h("button.small", { type: "button", "aria-label": label, onclick: () => askRestore(target) }, text);
@@ -47,7 +50,7 @@ export function askRestore(target) {
 }
 
 class RestoreDialog {
-  constructor({ path, deletedAt, source, file, revisions, exclude, revision = deletedAt && deletedAt - 1, recursive = false }) {
+  constructor({ path, deletedAt, source, file, revisions, exclude = [], revision = deletedAt && deletedAt - 1, recursive = false }) {
     this.path = path;
     this.url = `/v1/revert${escaped(path)}`;
     this.isUndelete = deletedAt !== undefined;
@@ -71,15 +74,20 @@ class RestoreDialog {
     // The other options appear when a preview makes them relevant.
     const offered = { only_missing: revisions === undefined, delete: file, recursive, keep_acls: source || file };
     for (const [name, label] of Object.entries(this.options)) label.hidden = !offered[name];
+    this.exclusions = this.exclusionsField();
     const what = source ? `${namedText(source)} to ` : file ? `${namedText(file.name)} at ` : "";
-    const { dialog, button, close, visit } = openDialog({
+    const { dialog, button, close, visit, setReady, listen } = openDialog({
       title: `${this.words.action} ${what}${namedPath(path)}`,
-      body: [this.view, h("div", {}, Object.values(this.options))],
+      body: [this.view, h("div", {}, Object.values(this.options)), this.exclusions],
       action: this.words.action,
       size: "wide",
+      entered: () => null,
       submit: () => this.apply(),
     });
-    Object.assign(this, { dialog, button, close, visit });
+    Object.assign(this, { dialog, button, close, visit, setReady, hasFailed: false });
+    // The preview shows values, which the new login may not read.
+    listen("login", () => this.preview());
+    listen("reload", () => this.hasFailed && this.preview());
     this.closed = new Promise((resolve) => dialog.addEventListener("close", resolve));
     this.closed.then(() => {
       if (this.isRestored) app.dispatchEvent(new CustomEvent("restored", { detail: path }));
@@ -92,6 +100,35 @@ class RestoreDialog {
   option(text, name) {
     const onchange = ({ target }) => this.choose({ [name]: target.checked });
     return h("label.choice", {}, h("input", { type: "checkbox", checked: this.wanted[name], onchange }), text);
+  }
+
+  exclusionsField() {
+    const previewSoon = debounced(TYPING_MS, () => this.preview());
+    const oninput = () => {
+      this.wanted.exclude = this.excluded.value.split("\n").filter((line) => line.trim());
+      this.discardPreview();
+      previewSoon();
+    };
+    const { exclude } = this.wanted;
+    this.excluded = h("textarea", { rows: 2, spellcheck: "false", autocapitalize: "off", value: exclude.join("\n"), oninput });
+    const paths = field("Paths to leave out", this.excluded, "One full path on each line. Its descendants are left out too.");
+    return h("details.exclusions", { open: exclude.length > 0 }, h("summary", {}, "Leave znodes out"), paths);
+  }
+
+  /** Returns, as a remedy, a button that leaves out those of `paths` that can be left out. */
+  leaveOutButton(paths) {
+    const { source, recursive, exclude } = this.wanted;
+    const target = (path) => (source && isInside(path, source) && !isInside(path, this.path) ? this.path + path.slice(source.length) : path);
+    const added = [...new Set(paths.map(target))].filter((path) => path !== this.path && isInside(path, this.path) && !exclude.includes(path));
+    if (!recursive || !added.length) return null;
+    const onclick = ({ target: button }) => {
+      button.closest(".problem").hidden = true;
+      this.wanted.exclude = [...this.wanted.exclude, ...added];
+      this.excluded.value = this.wanted.exclude.join("\n");
+      this.exclusions.open = true;
+      this.preview();
+    };
+    return h("button.small", { type: "button", onclick }, added.length > 1 ? "Leave them out" : "Leave it out");
   }
 
   /** Changes some options, and previews again. */
@@ -112,11 +149,20 @@ class RestoreDialog {
     return app.write("PUT", url, { query: wanted, body: file.blob, patienceMs: PATIENCE_MS });
   }
 
+  discardPreview() {
+    this.visit.cancel("preview");
+    this.onDiscard?.();
+    this.shown = null;
+    this.hasFailed = false;
+    this.setReady(false);
+  }
+
   async preview() {
+    this.discardPreview();
     const visit = this.visit.begin("preview");
     const wanted = { ...this.wanted };
-    this.shown = null;
-    this.button.disabled = true;
+    if (visit.isOver) return;
+    this.exclusions.hidden = !wanted.recursive;
     this.draw(h("p.muted", { "aria-busy": "true" }, `Reading the ${this.words.input}…`));
     let plan;
     try {
@@ -124,14 +170,8 @@ class RestoreDialog {
       plan = await (this.file
         ? visit.wait(this.send({ ...query, dry_run: true }))
         : visit.get(this.url, query, { patienceMs: PATIENCE_MS }));
-      if (!plan.exposures || !plan.locked_out)
-        throw new Problem("The server runs an older release than this page. Reload the page.");
     } catch (problem) {
-      if (problem.more?.cause === "sequence_counters") this.options.skip_counters.hidden = false;
-      // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
-      const isMistake = this.file && problem.status === 400;
-      if (isMistake) problem.message += ". Correct the file, close this dialog, and load it again.";
-      this.draw(problemBox(problem, isMistake ? null : () => this.preview()));
+      this.drawFailure(problem);
       return;
     }
     const start = this.isSeeking && plan.before_deletes;
@@ -140,14 +180,38 @@ class RestoreDialog {
       await this.goTo(start);
       return;
     }
-    if (plan.operations) this.shown = { ...wanted, fingerprint: plan.fingerprint };
-    this.button.disabled = !plan.operations;
+    if (plan.operations) this.shown = { ...wanted, fingerprint: plan.fingerprint, read_at: plan.read_at };
+    this.setReady(plan.operations > 0);
     if (plan.slow_counters) this.options.skip_counters.hidden = false;
     if (plan.descendants_changed) this.options.recursive.hidden = false;
     const exposes = plan.exposures.some(({ warning }) => warning);
     this.button.textContent = this.words.action + (exposes || plan.locked_out.count ? " anyway" : "");
     const exposures = plan.exposures.map((exposure) => this.exposure(exposure));
     this.draw(summary(plan, { ...wanted, file: this.file }), exposures, this.warnings(plan), changeList(plan));
+  }
+
+  drawFailure(problem) {
+    this.hasFailed = true;
+    if (problem.more?.cause === "sequence_counters") this.options.skip_counters.hidden = false;
+    const blocking = BLOCKING.exec(problem.message)?.slice(1).find(Boolean);
+    const said = problem.message;
+    problem.message = this.inOwnWords(said);
+    // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
+    const isMistake = this.file && problem.status === 400 && problem.message === said && !this.wanted.exclude.length;
+    if (isMistake) addSentence(problem, "Correct the file, close this dialog, and load it again.");
+    const box = problemBox(problem, isMistake ? null : () => this.preview());
+    const leaveOut = blocking && this.leaveOutButton([blocking]);
+    if (leaveOut) box.append(leaveOut);
+    this.draw(box);
+  }
+
+  /** The server's advice names the arguments of its API, which this dialog lacks or labels differently. */
+  inOwnWords(message) {
+    return message
+      .replace(/(, or|\. To load all of it at .*,) give from_path .*/, "")
+      .replace("set skip_counters", 'select "Do not advance sequence counters"')
+      .replace(/^exclude (?=\/)/, "The path to leave out ")
+      .replace(". Keeping the present ACLs avoids this", (advice) => (this.options.keep_acls.hidden ? "" : advice));
   }
 
   /** Shows a message about an ACL that would be too open, with a button for the safer option. */
@@ -213,8 +277,11 @@ class RestoreDialog {
     try {
       ({ undo } = await this.send(body));
     } catch (problem) {
-      // A preview never settles once the dialog is closed, and the failure must still be reported.
-      if (!this.visit.isOver) await Promise.race([this.preview(), this.closed]);
+      const previewed = this.preview();
+      // A server that has not answered may not answer the preview either. A preview never settles
+      // once it is discarded, and the failure must still be reported.
+      const discarded = new Promise((resolve) => (this.onDiscard = resolve));
+      if (!problem.isUnknown) await Promise.race([previewed, discarded, this.closed]);
       throw this.explained(problem);
     }
     this.isRestored = true;
@@ -222,12 +289,16 @@ class RestoreDialog {
   }
 
   explained(problem) {
-    const { undo } = problem.more;
+    const { undo, changed } = problem.more ?? {};
     // Without a new difference, a browser or proxy may have repeated a request that succeeded.
-    if (problem.code === "compare" && this.shown)
-      problem.message = `Another client has made a change, so nothing was ${this.words.past}. Review the new difference.`;
+    if (problem.code === "compare" && this.shown) {
+      const what = changed?.count ? `changed ${listed(changed)}` : "made a change";
+      problem.message = `Another client has ${what}, so nothing was ${this.words.past}. Review the new difference.`;
+      problem.remedy = this.leaveOutButton(changed?.paths ?? []);
+    }
+    if (problem.isUnknown) addSentence(problem, "The difference now shows what is left to do.");
     if (undo) {
-      problem.message += ". The difference now shows what is left.";
+      addSentence(problem, "The difference now shows what is left.");
       const onclick = () => {
         this.close();
         askRestore(undo);
@@ -238,7 +309,8 @@ class RestoreDialog {
   }
 }
 
-function listed({ count: number, paths }) {
+/** Names the first `paths` of `count` znodes. */
+export function listed({ count: number, paths }) {
   return paths.map(namedPath).join(", ") + (number > paths.length ? ` and ${count(number - paths.length)} more` : "");
 }
 

@@ -53,7 +53,8 @@ function entry(change, isOpen) {
   return details;
 }
 
-function remarks({ action, current, target, note, by, value_changed, acl_changed }) {
+function remarks({ action, current, target, note: said, by, value_changed, acl_changed }) {
+  const note = said?.replace(/; --.*/, ""); // The rest names an option of the command line.
   if (action === "advance") return [`sequence counter, by ${count(by)}`];
   if (action === "expire") return ["it loses its last child, so the server will delete it"];
   if (current && target) {

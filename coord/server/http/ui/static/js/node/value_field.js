@@ -4,15 +4,17 @@ import { segments } from "/page/js/controls.js";
 import { h, setText } from "/page/js/dom.js";
 import { bytes as size } from "/page/js/format.js";
 import { base64Of, look, textOf } from "/page/js/values/detect.js";
+import { bytesOfHex, editableHex } from "/page/js/values/hex.js";
 import { respaced } from "/page/js/values/json.js";
 import { LineEndings } from "/page/js/values/line_endings.js";
-import { hexOf } from "/page/js/values/msgpack.js";
 
 const VALUE_MAX = 0xfffff;
 /** A browser inserts text line by line, which takes seconds for more lines than this. */
 const UNDOABLE_LINES_MAX = 1000;
 /** The start of an object or an array, but not of a section in an INI file. */
 const JSON_START = /^\s*(\{|\[\s*([[\]{"\d-]|true|false|null|$))/;
+
+const hasManyLines = (text) => text.split("\n", UNDOABLE_LINES_MAX + 1).length > UNDOABLE_LINES_MAX;
 
 /** Why `bytes` are not JSON, or null if they are. */
 function jsonError(bytes) {
@@ -75,8 +77,13 @@ export class ValueField {
 
   followEdits() {
     let selectionStart = Infinity;
-    this.area.addEventListener("beforeinput", () => {
+    this.area.addEventListener("beforeinput", (event) => {
       selectionStart = this.area.selectionStart;
+      // An input method, such as a phone's keyboard, pastes by inserting text.
+      if (event.inputType !== "insertText" || !event.cancelable || !hasManyLines(event.data ?? "")) return;
+      event.preventDefault();
+      this.area.setRangeText(event.data.replace(/\r\n?/g, "\n"), selectionStart, this.area.selectionEnd, "end");
+      this.area.dispatchEvent(new Event("input", { bubbles: true }));
     });
     this.area.addEventListener("input", ({ inputType }) => {
       this.problem.hidden = true;
@@ -129,8 +136,7 @@ export class ValueField {
     this.area.focus();
     this.area.select();
     this.isRespacing = true; // There may be an input event for every line.
-    const isShort = text.split("\n").length <= UNDOABLE_LINES_MAX;
-    if (!isShort || !document.execCommand("insertText", false, text)) this.area.value = text;
+    if (hasManyLines(text) || !document.execCommand("insertText", false, text)) this.area.value = text;
     this.isRespacing = false;
     this.endings.edit(text);
     this.check();
@@ -144,8 +150,7 @@ export class ValueField {
       this.endings = new LineEndings(text.slice(this.mark.length));
       this.area.value = this.endings.shown;
     } else {
-      const lines = hexOf(bytes).match(/.{1,32}/g) ?? [];
-      this.area.value = lines.map((line) => line.replace(/../g, "$& ").trim()).join("\n");
+      this.area.value = editableHex(bytes);
     }
     this.markHint.hidden = this.form !== "text" || !this.mark;
     this.check();
@@ -171,10 +176,9 @@ export class ValueField {
   read() {
     if (this.form === "text")
       return new TextEncoder().encode(this.mark + this.endings.restore(this.area.value));
-    const digits = this.area.value.replace(/\s+/g, "");
-    if (!/^([0-9a-f]{2})*$/i.test(digits))
-      throw new Error("Enter hexadecimal bytes as pairs of the digits 0 to f.");
-    return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
+    const bytes = bytesOfHex(this.area.value);
+    if (bytes === null) throw new Error("Enter hexadecimal bytes as pairs of the digits 0 to f.");
+    return bytes;
   }
 
   /** The input in a form that switching between text and hex does not change. */

@@ -1,10 +1,37 @@
-// Shows a hex dump. Only visible lines are in the DOM, because a megabyte has 65,536.
+// Converts bytes to and from hexadecimal, and shows a hex dump.
+// Only visible lines are in the DOM, because a megabyte has 65,536.
 
 import { h, replace } from "/page/js/dom.js";
 
 const PER_LINE = 16;
 const LINE = 20;
 const MORE = 10;
+const DIGITS = "0123456789abcdef";
+
+/** The bytes as pairs of digits, separated by spaces and line breaks. */
+export function editableHex(bytes) {
+  const codes = new Uint8Array(bytes.length * 3);
+  for (let at = 0; at < bytes.length; at++) {
+    codes[3 * at] = DIGITS.charCodeAt(bytes[at] >> 4);
+    codes[3 * at + 1] = DIGITS.charCodeAt(bytes[at] & 15);
+    codes[3 * at + 2] = ((at + 1) % PER_LINE ? " " : "\n").charCodeAt(0);
+  }
+  return new TextDecoder().decode(codes.subarray(0, -1));
+}
+
+/** The inverse of `editableHex`, for any spacing. Null unless `text` consists of pairs of digits. */
+export function bytesOfHex(text) {
+  if (/[^0-9a-f\s]/i.test(text)) return null;
+  const bytes = new Uint8Array(text.length >> 1);
+  let digits = 0;
+  for (const character of text.toLowerCase()) {
+    const value = DIGITS.indexOf(character);
+    if (value < 0) continue;
+    bytes[digits >> 1] |= digits % 2 ? value : value << 4;
+    digits++;
+  }
+  return digits % 2 ? null : bytes.subarray(0, digits / 2);
+}
 
 export function hexView(bytes) {
   const lines = Math.ceil(bytes.length / PER_LINE);
