@@ -13,7 +13,7 @@ from coord.model.requests import Auth
 from coord.server.http.audit import note_caller
 from coord.server.http.common.errors import NotSecureError
 from coord.server.http.common.forms import user_of
-from coord.server.http.common.logins import COOKIE, LOGIN_S, Login, cookie_path
+from coord.server.http.common.logins import LOGIN_S, Login, cookie_name, cookie_path
 from coord.server.http.common.params import member
 from coord.server.http.common.schemas import FLAG, MILLISECONDS, TEXT, obj, or_null
 from coord.server.http.context.answers import answer
@@ -49,7 +49,7 @@ async def sign_in(call: Call) -> web.StreamResponse:
     token, login = call.services.logins.begin(identities)
     response = _login_response(call, login)
     response.set_cookie(
-        COOKIE,
+        cookie_name(call.request),
         token,
         max_age=LOGIN_S,
         path=cookie_path(call.request),
@@ -68,7 +68,8 @@ async def who(call: Call) -> web.StreamResponse:
 async def sign_out(call: Call) -> web.StreamResponse:
     call.services.logins.end(call.request)
     response = _login_response(call, None)
-    response.del_cookie(COOKIE, path=cookie_path(call.request), httponly=True, samesite="Strict")
+    name, path = cookie_name(call.request), cookie_path(call.request)
+    response.del_cookie(name, path=path, httponly=True, samesite="Strict")
     return response
 
 
@@ -96,7 +97,8 @@ ENDPOINTS: Final = (
         "Get the signed-in user",
         _ANSWER,
         notes="A name that is not a user's gives a `digest` identity, for which `verified` is"
-        " false.",
+        " false. Any other request can send the percent-encoded `user` in the header `Coord-User`."
+        " It then fails with status 401 instead of running anonymously or as another user.",
     ),
     Endpoint(
         "POST",
@@ -106,8 +108,9 @@ ENDPOINTS: Final = (
         _ANSWER,
         body=obj({"user": TEXT, "password": TEXT}),
         changes_login=True,
-        notes="This sets an `HttpOnly`, `SameSite=Strict` cookie, whose path follows a proxy's"
-        " `X-Forwarded-Prefix`. A write with the cookie must send `csrf` in the header"
+        notes="This sets the `HttpOnly`, `SameSite=Strict` cookie `coord_login`, whose path follows"
+        " a proxy's `X-Forwarded-Prefix`. If a browser's `Origin` header has a port, the name ends"
+        " with it, as in `coord_login_2381`. A write with the cookie must send `csrf` in the header"
         " `Coord-Csrf`. Cross-site requests are rejected.",
     ),
     Endpoint(

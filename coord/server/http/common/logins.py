@@ -19,12 +19,24 @@ from coord.node.ports import Clock
 
 COOKIE: Final = "coord_login"
 CSRF: Final = "Coord-Csrf"
+USER: Final = "Coord-User"
 LOGINS_MAX: Final = 1_000
 """At this limit, a new login evicts the oldest one."""
 LOGIN_S: Final = 8 * 3_600
 _TOKEN_BYTES: Final = 32
 _SAFE: Final = frozenset({"GET", "HEAD"})
 _PREFIX: Final = re.compile(r"(/[\w.~%:@+-]+)+", re.ASCII)
+_PORT: Final = re.compile(r":(\d{1,5})$", re.ASCII)
+
+
+def cookie_name(request: web.Request) -> str:
+    """The name of the login cookie that this request may set, delete or write with.
+
+    A browser shares cookies among all ports of a host, so the name includes the port of the page.
+    Only Origin has that port, because a tunnel or proxy may lead to another.
+    """
+    port = _PORT.search(request.headers.get("Origin", ""))
+    return f"{COOKIE}_{port[1]}" if port else COOKIE
 
 
 def cookie_path(request: web.Request) -> str:
@@ -81,22 +93,26 @@ class Logins:
         Raises AuthFailedError for a write with an unknown cookie or a wrong CSRF token.
         """
         login = self._known(request)
-        # A login that ``_token`` finds needs its CSRF token even if ``request.cookies`` misses it.
-        if request.method in _SAFE or (login is None and COOKIE not in request.cookies):
+        if request.method in _SAFE:
             return login
         if login is None:
+            if cookie_name(request) not in request.cookies:
+                return None
             raise AuthFailedError("the login has expired: sign in again, or send no cookie")
+        # A login that ``_token`` finds needs its CSRF token even if ``request.cookies`` misses it.
         _require_own_page(request, login)
         return login
 
     def _token(self, request: web.Request) -> str:
         """Return the login cookie's token, preferring a token that this server issued.
 
-        If one cluster is served under a path prefix and another at "/", a browser sends both login
-        cookies to the first. ``request.cookies`` would keep only the wrong one.
+        A browser also sends the cookies of the host's other ports, and of "/" to a path prefix. The
+        latter have the same name, so ``request.cookies`` would keep only the wrong one.
         """
         pairs = (it.strip().partition("=") for it in request.headers.get("Cookie", "").split(";"))
-        known = (token for name, _, token in pairs if name == COOKIE and token in self._by_token)
+        tokens = [token for name, _, token in pairs if name.startswith(COOKIE)]
+        # A browser sends the oldest cookie first.
+        known = (it for it in reversed(tokens) if it in self._by_token)
         return next(known, request.cookies.get(COOKIE, ""))
 
     def _known(self, request: web.Request) -> Login | None:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
 
 from aiohttp import web
 
 from coord.model.accounts import value_of
 from coord.model.acl import PROOF, X509, identities_of_address
-from coord.model.errors import CoordError, LimitError, OverloadedError
+from coord.model.errors import AuthFailedError, CoordError, LimitError, OverloadedError
 from coord.server.http.audit import note_caller
 from coord.server.http.common.errors import NotSecureError
+from coord.server.http.common.forms import user_of
+from coord.server.http.common.logins import USER
 from coord.server.http.common.params import address_of, credential_of
 
 if TYPE_CHECKING:
@@ -23,6 +26,12 @@ if TYPE_CHECKING:
     from coord.server.http.common.trust import Trust
 
 _PROVEN: Final[Any] = web.RequestKey("proven", tuple)
+
+
+def require_user(proven: Proven, expected: str) -> None:
+    """Raise AuthFailedError unless a request runs as the user that its sender expects."""
+    if user_of(proven) != expected:
+        raise AuthFailedError("the login has ended: sign in again")
 
 
 class Authentication:
@@ -43,8 +52,11 @@ class Authentication:
                 login = self._logins.of(request)
                 own = () if login is None else login.identities
             self._node.logins.in_use.add_login(own)
-            request[_PROVEN] = self.with_certificate(request, own)
-            note_caller(request, request[_PROVEN])
+            found = self.with_certificate(request, own)
+            note_caller(request, found)
+            if USER in request.headers:
+                require_user(found, unquote(request.headers[USER]))
+            request[_PROVEN] = found
         proven: Proven = request[_PROVEN]
         return proven
 

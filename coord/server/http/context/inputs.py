@@ -17,7 +17,7 @@ from coord.model.acl_syntax import digest_complaint
 from coord.model.errors import BadArgumentsError
 from coord.model.steps import Steps
 from coord.server.http.common.empty_members import drop_unset
-from coord.server.http.common.logins import CSRF
+from coord.server.http.common.logins import CSRF, USER
 from coord.server.http.common.params import BEARER_ADVICE, FLAGS, SEQUENCE, SESSION, media_type_of
 from coord.server.http.common.schemas import KEYS_BY_OP, MODE, STORED, Schema, resolved
 from coord.server.http.common.session_ids import SESSION_IDS
@@ -49,7 +49,7 @@ _WRITE_CONDITIONS: Final = frozenset({"version", "guard", "token", "prevexist", 
 _ZERO_IS_UNSET: Final = frozenset({"revision", "compare"})
 _INTEGER: Final = re.compile(r"\s*-?\d+\s*")
 
-_OWN_HEADERS: Final = frozenset(it.lower() for it in (SESSION, SESSION_IDS, SEQUENCE, CSRF))
+_OWN_HEADERS: Final = frozenset(it.lower() for it in (SESSION, SESSION_IDS, SEQUENCE, CSRF, USER))
 _CONDITION: Final = "to write conditionally, use the query parameter version or a transaction"
 _REFUSED_HEADERS: Final = {
     "if-match": _CONDITION,

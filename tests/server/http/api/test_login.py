@@ -62,6 +62,28 @@ async def test_an_unknown_login_cookie_does_not_prevent_login_or_logout(api: Api
     assert 'coord_login=""' in out.headers["Set-Cookie"]
 
 
+async def test_a_request_that_names_its_user_runs_as_nobody_else(api: Api) -> None:
+    login = await sign_in(api, user="änn b")
+    named = {"Coord-User": "%C3%A4nn%20b"}
+    own = {**login["headers"], **named, "Coord-Csrf": login["csrf"]}
+    assert "ignored" not in await api.post("/v1/nodes/x", {}, headers=own)
+    for headers in (named, {**(await sign_in(api))["headers"], **named}):
+        assert (await api.refused("GET", "/v1/nodes/x", headers=headers)).status == 401
+    assert (await api.refused("DELETE", "/v1/nodes/x", headers=named)).status == 401
+    assert (await api.get("/v1/nodes/x", headers=own))["path"] == "/x"
+
+
+async def test_the_cookie_of_a_page_is_named_after_its_port(api: Api) -> None:
+    """A script's cookie has the plain name. Another port's cookie does not hinder a write."""
+    assert (await sign_in(api))["headers"]["Cookie"].startswith("coord_login=")
+    page = {"Origin": "http://localhost:8001", "Sec-Fetch-Site": "same-origin"}
+    cookie = (await api.ask("POST", "/v1/login", ANN, headers=page)).headers["Set-Cookie"]
+    assert cookie.startswith("coord_login_8001=")
+    await api.post("/v1/nodes/x", {}, headers={**page, "Cookie": "coord_login_8002=other"})
+    stale = {**page, "Cookie": "coord_login_8001=old"}
+    assert (await api.refused("DELETE", "/v1/nodes/x", headers=stale)).status == 401
+
+
 async def test_logout_requires_the_csrf_token_and_is_refused_from_other_sites(api: Api) -> None:
     cookie = (await sign_in(api))["headers"]
     assert (await api.refused("DELETE", "/v1/login", headers=cookie)).status == 401
