@@ -1,7 +1,8 @@
 """Computes live updates for web UI tabs: cluster state and changes to the displayed znodes.
 
 A page is one browser tab. A directory is a znode whose children a page shows. The pulse is an event
-that summarises the cluster's state and also serves as a heartbeat.
+that summarises the cluster's state and also serves as a heartbeat. A page can also follow a few
+single znodes, which works even if it may not read their parents.
 
 Updates are sent in periodic ticks. A tick scans the change journal once for all tabs and reports
 the current state of changed znodes, so repeated writes and additional tabs cost little. If many
@@ -16,7 +17,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.model.acl import Identity
+from coord.model.acl import READ, Identity
 from coord.model.steps import Steps
 from coord.model.znode import Stat
 from coord.server.http.common.waiting import take_turn
@@ -24,15 +25,15 @@ from coord.server.http.monitoring.health import readiness
 
 if TYPE_CHECKING:
     from coord.node.access import NodeAccess
-    from coord.node.view.views import Changes, Directory
+    from coord.node.view.views import Changes, Directory, View
 
 TICK_S: Final = 0.5
 PAGES_A_TICK: Final = 25
 """The most browser tabs that are served at an interval of TICK_S. With more tabs, the interval
 grows, up to QUIET_S, to limit the message rate."""
 QUIET_S: Final = 4.0
-"""The normal interval between repeats of an unchanged pulse. A tab reconnects if it receives
-nothing for three times this long."""
+"""The longest interval between two pulses. A tab reports its server as unreachable if it receives
+nothing for twice this long."""
 PAGES_A_STEP: Final = 3
 WAITING_MAX: Final = 8
 """The most messages queued for a slow tab. On overflow, a reset event replaces them."""
@@ -68,11 +69,15 @@ class Listener:
         directories: Iterable[str],
         identities: tuple[Identity, ...],
         is_current: Callable[[], bool] = lambda: True,
+        znodes: Iterable[str] = (),
     ) -> None:
         """``is_current`` returns whether the tab's login still grants ``identities``."""
         self.is_current = is_current
         self.directories = tuple(dict.fromkeys(directories))
         self.identities = identities
+        self.znodes: dict[str, object] = dict.fromkeys(znodes, ())
+        """The single znodes that the tab follows, each with the state that it was last sent."""
+        self.znodes_read_at: Token | None = None
         self._messages: list[bytes] = []
         self._arrived = asyncio.Event()
         self.is_over = False
@@ -223,20 +228,32 @@ class Feed:
         for at, listener in enumerate(listeners):
             if at and not at % PAGES_A_STEP:
                 yield None
+            znodes = yield from self._znodes_message(listener, now)
             if news:
                 yield from news.changes.prepare(listener.identities, listener.directories)
             if not listener.is_current():
                 listener.end()  # The tab reconnects and is authorized again.
             elif listener in self._listeners:
-                for message in (news and news.message(listener), pulse):
+                for message in (news and news.message(listener), znodes, pulse):
                     if message:
                         self._put(listener, message)
+
+    def _znodes_message(self, listener: Listener, now: Token) -> Steps[bytes]:
+        """The "znodes" event for a tab, or b"" if none of its single znodes has changed."""
+        if not listener.znodes or listener.znodes_read_at == now:
+            return b""
+        view, states = self._node.views.of(listener.identities), {}
+        for path in listener.znodes:
+            states[path] = yield from _state_of(view, path)
+        is_same = states == listener.znodes
+        listener.znodes, listener.znodes_read_at = states, now
+        return b"" if is_same else _message("znodes", None, states)
 
     def _next_pulse(self) -> bytes:
         """The pulse event, or b"" if it is unchanged and no repeat is due."""
         pulse = _message("pulse", None, pulse_of(self._node))
         self._quiet_s += self.tick_s
-        if pulse == self._pulse and self._quiet_s < QUIET_S:
+        if pulse == self._pulse and self._quiet_s + self.tick_s <= QUIET_S:
             return b""
         self._pulse, self._quiet_s = pulse, 0.0
         return pulse
@@ -284,6 +301,14 @@ class _News:
 def _stat(packed: bytes | None) -> Stat | None:
     """Unpack a Stat. It is sent as a JSON array, and live.js restores the field names."""
     return None if packed is None else Stat.unpack(packed)
+
+
+def _state_of(view: View, path: str) -> Steps[object]:
+    """A znode's Stat, None if it does not exist, or "denied" if the client may not read it."""
+    packed = yield from view.stat(path)
+    if packed is None and not (yield from view.permissions(path)) & READ:
+        return "denied"
+    return _stat(packed)
 
 
 def pulse_of(node: NodeAccess) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.paths import check_path
 from coord.server.http.common.errors import problem, refusal
 from coord.server.http.common.waiting import run_steps, send
+from coord.server.http.context.authentication import require_user
 from coord.server.http.ui.feed import Feed, Listener, Token
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
 PAGES_MAX: Final = 200
 DIRECTORIES_MAX: Final = 200
+ZNODES_MAX: Final = 3
 STREAM_S: Final = 900.0
 """A stream ends after this time, so that the browser reconnects with its current login."""
 
@@ -49,13 +51,32 @@ async def _listener(request: web.Request, services: Services) -> Listener:
         raise BadArgumentsError(f"at most {DIRECTORIES_MAX} dir parameters are allowed")
     for path in directories:
         check_path(path)
+    znodes = request.query.getall("znode", [])
+    if len(znodes) > ZNODES_MAX:
+        raise BadArgumentsError(f"at most {ZNODES_MAX} znode parameters are allowed")
     proven = await services.authentication.proven(request)
-    who = services.authentication.who(request, proven)
-    return Listener(
-        directories,
-        who,
-        lambda: services.is_current(proven) and services.authentication.who(request, proven) == who,
-    )
+    # A browser cannot add the Coord-User header to an event stream's request.
+    if "user" in request.query:
+        require_user(proven, request.query["user"])
+    who, login = services.authentication.who(request, proven), services.logins.of(request)
+
+    def is_current() -> bool:
+        return (
+            services.is_current(proven)
+            and services.authentication.who(request, proven) == who
+            and (login is None or services.logins.of(request) is login)
+        )
+
+    return Listener(directories, who, is_current, filter(_is_valid, znodes))
+
+
+def _is_valid(path: str) -> bool:
+    """A user can type any path into the page's address, which must not cost the page its feed."""
+    try:
+        check_path(path)
+    except BadArgumentsError:
+        return False
+    return True
 
 
 async def _serve(

@@ -12,8 +12,10 @@ from coord.server.http.ui.feed import Feed, Listener, Token
 class Page:
     """A feed listener that follows the children of the znodes in ``directories``."""
 
-    def __init__(self, feed: Feed, *directories: str, since: Token | None = None, who=()) -> None:
-        self.listener = Listener(directories, who)
+    def __init__(
+        self, feed: Feed, *directories: str, since: Token | None = None, who=(), znodes=()
+    ) -> None:
+        self.listener = Listener(directories, who, znodes=znodes)
         to_end(feed.join_in_steps(self.listener, since))
 
     def hear(self) -> list[tuple[str, dict[str, Any]]]:

@@ -118,6 +118,23 @@ async def test_a_deleted_directory_is_reported_with_a_null_stat(feed: Feed, clie
     feed.close()
 
 
+async def test_a_single_znode_is_reported_only_when_it_changes_and_only_if_it_is_readable(
+    feed: Feed, client: Peer
+) -> None:
+    page = Page(feed, znodes=["/a/x", "/b"])
+    page.hear()
+    feed.tick()
+    [(kind, states)] = page.hear()
+    assert (kind, stat_of(states["/a/x"]).version, states["/b"]) == ("znodes", 0, None)
+    client.call(rq.SetAcl("/a/x", (Acl(ALL & ~READ, "world", "anyone"),), -1))
+    feed.tick()
+    assert page.hear() == [("znodes", {"/a/x": "denied", "/b": None})]
+    client.call(rq.Set("/a/x", b"secret", -1))
+    feed.tick()
+    assert not page.hear()
+    feed.close()
+
+
 async def test_a_page_without_read_permission_on_the_directory_receives_nothing(
     feed: Feed, client: Peer
 ) -> None:
@@ -399,8 +416,18 @@ async def test_the_feed_route_sends_open_and_then_a_pulse_with_the_cluster_statu
     assert [member["id"] for member in pulse["members"]] == [1]
 
 
+async def test_the_feed_route_skips_an_invalid_single_znode(house: House) -> None:
+    told = await read_events(house, "?znode=/a/../b&znode=/b", "znodes")
+    assert dict(told)["znodes"] == {"/b": None}
+
+
+async def test_the_feed_route_does_not_run_anonymously_for_a_user(house: House) -> None:
+    async with house.client.get(house.url("/page/feed?user=ann")) as answer:
+        assert answer.status == 401
+
+
 async def test_invalid_or_too_many_directories_are_refused_with_400(house: House) -> None:
-    for query in ("?dir=a", "?dir=/a//b", "?" + "&".join(["dir=/a"] * 201)):
+    for query in ("?dir=a", "?dir=/a//b", "?" + "&".join(["dir=/a"] * 201), "?" + "&znode=/a" * 4):
         async with house.client.get(house.url(f"/page/feed{query}")) as answer:
             assert answer.status == 400
             assert (await answer.json())["code"] == "bad-arguments"

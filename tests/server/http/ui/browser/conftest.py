@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -63,6 +63,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageCluster]:
     cluster.run(1, 2, 3)
     yield cluster
     cluster.close()
+
+
+@pytest.fixture(scope="package")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageCluster]:
+    """A shared cluster of one, which a test can freeze or restart without disturbing ``client``."""
+    with closing(PageCluster(tmp_path_factory.mktemp("single"), 1)) as server:
+        server.run(1)
+        yield server
 
 
 @pytest.fixture(scope="package")

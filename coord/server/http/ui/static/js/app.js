@@ -1,10 +1,12 @@
 // State shared by all views: the login, the latest cluster status and the revision on display.
 
-import { ask, get } from "/page/js/api.js";
+import { ask, get, Problem } from "/page/js/api.js";
 import { Live } from "/page/js/live.js";
 import { address } from "/page/js/paths.js";
 import { h } from "/page/js/dom.js";
 import { namedText } from "/page/js/format.js";
+
+const DOT_NAME = /\/\.\.?(\/|$)/;
 
 /**
  * Dispatches "reload" whenever the data on display may be stale: the feed has connected, resumed or
@@ -18,6 +20,8 @@ class App extends EventTarget {
     this.pulse = null;
     /** The response of /v1/login. */
     this.login = { user: null, super: false, csrf: null, possible: false, required: false };
+    /** The user whose login has ended without a sign-out on this page, until the next sign-in; or null. */
+    this.endedUser = null;
     /** The past revision on display, or null for the current tree. */
     this.asOf = null;
     this.live.addEventListener("pulse", ({ detail }) => {
@@ -25,10 +29,9 @@ class App extends EventTarget {
       this.dispatchEvent(new Event("pulse"));
     });
     this.live.addEventListener("gap", () => this.dispatchEvent(new Event("reload")));
-    // The server ends the stream when a login expires or is revoked.
-    this.live.addEventListener("state", () => {
-      if (this.live.state === "lost") this.refreshLogin().catch(() => {});
-    });
+    // The server ends the stream with the login. Another tab may also have changed the login meanwhile.
+    this.live.addEventListener("interrupted", () => this.refreshLogin());
+    document.addEventListener("visibilitychange", () => document.hidden || this.refreshLogin());
   }
 
   get isSignedIn() {
@@ -41,17 +44,29 @@ class App extends EventTarget {
     return namedText(this.pulse.cluster_name) || `cluster ${this.pulse.cluster.slice(0, 8)}`;
   }
 
+  /** Asks the server who is signed in. A failure is ignored, because the feed then fails too and asks again. */
   async refreshLogin() {
-    this.setLogin(await get("/v1/login"));
+    const known = this.login;
+    const login = await get("/v1/login").catch(() => null);
+    if (!login || this.login !== known) return;
+    if (login.user === known.user) this.setLogin(login, this.endedUser);
+    else this.setLogin(login, known.user);
   }
 
-  setLogin(login) {
-    const changed = login.user !== this.login.user || login.required !== this.login.required;
-    this.login = login;
-    if (!changed) return;
-    this.live.renew();
-    this.dispatchEvent(new Event("login"));
-    this.dispatchEvent(new Event("reload"));
+  setLogin(login, endedUser = null) {
+    const isOther = login.user !== this.login.user || login.required !== this.login.required;
+    const isChanged = isOther || endedUser !== this.endedUser;
+    Object.assign(this, { login, endedUser });
+    if (isOther) this.connect();
+    if (isChanged) this.dispatchEvent(new Event("login"));
+    if (isOther) this.dispatchEvent(new Event("reload"));
+  }
+
+  /** Opens the feed as the signed-in user, or closes it while the cluster requires a login. */
+  connect() {
+    if (!this.login.required) return this.live.start(this.login.user);
+    this.pulse = null;
+    this.live.stop();
   }
 
   setAsOf(revision) {
@@ -61,18 +76,37 @@ class App extends EventTarget {
   }
 
   /**
-   * Sends a write with the CSRF token. If authentication fails, it refreshes the login, which may
-   * have expired.
+   * Sends a request, as `ask` does, in the name of the user on display. The server refuses it if that
+   * login has ended, and the page then updates its login.
    */
-  async write(method, path, { query, body, patienceMs } = {}) {
-    const headers = this.login.csrf ? { "Coord-Csrf": this.login.csrf } : {};
+  async ask(method, path, options = {}) {
+    // The browser would resolve these names, and so ask for another path.
+    if (DOT_NAME.test(path)) throw new Problem('This path is not valid: a name cannot be "." or "..".', 400);
+    const { user } = this.login;
+    const headers = { ...options.headers, ...(user !== null && { "Coord-User": encodeURIComponent(user) }) };
     try {
-      return await ask(method, path, { query, body, headers, patienceMs });
+      return await ask(method, path, { ...options, headers });
     } catch (problem) {
-      if (problem.code === "auth-failed") await this.refreshLogin();
-      problem.needsLogin = problem.status === 401;
-      throw problem;
+      if (problem.status !== 401) throw problem;
+      await this.refreshLogin();
+      throw user !== null && user === this.endedUser ? this.loginProblem() : Object.assign(problem, { needsLogin: true });
     }
+  }
+
+  /** Sends a write with the CSRF token. Only a dry run is possible without a login. */
+  async write(method, path, options = {}) {
+    // A dialog can outlive the login under which it was opened.
+    if (!this.isSignedIn && !options.query?.dry_run && !options.body?.dry_run) throw this.loginProblem();
+    return this.ask(method, path, { ...options, headers: this.login.csrf ? { "Coord-Csrf": this.login.csrf } : {} });
+  }
+
+  /** Says whose login has ended; null if none has. */
+  get endedText() {
+    return this.endedUser === null ? null : `The login of ${namedText(this.endedUser)} has ended.`;
+  }
+
+  loginProblem() {
+    return Object.assign(new Problem(this.endedText ?? "Sign in to make changes.", 401), { needsLogin: true });
   }
 }
 

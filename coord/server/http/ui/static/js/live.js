@@ -1,4 +1,4 @@
-// The page's event stream: changes to expanded znodes, and the cluster's status (the "pulse").
+// The page's event stream: changes to displayed znodes, and the cluster's status (the "pulse").
 //
 // Browsers allow six connections per server, so a page uses one stream and closes it while its tab
 // is hidden. An event's id holds the last revision delivered, from which a new stream resumes.
@@ -6,7 +6,8 @@
 import { urlOf } from "/page/js/api.js";
 import { parseResponse } from "/page/js/format.js";
 
-const SILENCE_MS = 12_000;
+/** Twice the longest interval between the server's pulses. */
+const SILENCE_MS = 8000;
 const PAUSES_MS = [300, 700, 1500, 3000, 5000];
 const ADDRESS_MAX = 6000;
 
@@ -29,6 +30,11 @@ function named(numbers) {
   return numbers && Object.fromEntries(STAT.map((name, at) => [name, numbers[at]]));
 }
 
+/** Converts a "znodes" event to a map from each path to its stat, null if it is missing, or "denied". */
+function namedStates(states) {
+  return new Map(Object.entries(states).map(([path, state]) => [path, Array.isArray(state) ? named(state) : state]));
+}
+
 function nameStats(directories) {
   for (const news of Object.values(directories)) {
     news.stat = named(news.stat);
@@ -38,9 +44,9 @@ function nameStats(directories) {
 
 /**
  * Dispatches "state" when `state` changes to "opening", "live", "lost" or "hidden". Forwards the feed's
- * "open", "pulse", "changes" and "reset" events with their data as `detail`. Dispatches "gap" when the
- * stream works again after a time without one, or when the server has lost changes. A new stream that
- * only changes the subscription leaves no gap.
+ * "pulse", "changes" and "znodes" events with their data as `detail`. Dispatches "interrupted" when a
+ * stream fails, and "gap" when the feed works again after a time without a stream, or when the server
+ * has lost changes. A new stream that only changes the subscription leaves no gap.
  */
 export class Live extends EventTarget {
   constructor(url = urlOf("/page/feed")) {
@@ -51,7 +57,11 @@ export class Live extends EventTarget {
     this.isAnswering = false;
     this.url = url;
     this.source = null;
+    /** The subscription, as query parameters. */
     this.wanted = [];
+    /** The user as whom the stream must run, or null. */
+    this.user = null;
+    this.isStopped = true;
     this.attempts = 0;
     this.timer = 0;
     this.watchdog = 0;
@@ -59,19 +69,19 @@ export class Live extends EventTarget {
     window.addEventListener("online", () => this.retry());
   }
 
-  /** Subscribes to as many directories as fit in the URL, in the given order, and returns those. */
-  follow(directories) {
-    const room = [];
+  /**
+   * Subscribes to a few single `znodes`, and to the children of as many `directories` as fit in the
+   * URL, in the given order. Returns those directories.
+   */
+  follow(directories, znodes = []) {
     let length = 0;
-    for (const path of directories) {
-      length += encodeURIComponent(path).length + 5;
-      if (length > ADDRESS_MAX) break;
-      room.push(path);
-    }
-    const isSame = room.length === this.wanted.length && room.every((path) => this.wanted.includes(path));
+    const asked = [...[...znodes].map((path) => ["znode", path]), ...[...directories].map((path) => ["dir", path])];
+    const room = asked.filter((pair) => (length += `&${new URLSearchParams([pair])}`.length) <= ADDRESS_MAX);
+    const known = new Set(this.wanted.map(String));
+    const isSame = room.length === known.size && room.every((pair) => known.has(String(pair)));
     this.wanted = room;
     if (!isSame && this.state !== "hidden") this.schedule(30);
-    return room;
+    return room.filter(([kind]) => kind === "dir").map(([, path]) => path);
   }
 
   /** Reconnects a lost stream without waiting for the backoff. */
@@ -79,9 +89,15 @@ export class Live extends EventTarget {
     if (this.state === "lost") this.schedule(0);
   }
 
-  /** Reopens the stream after a login change, so that it uses the new user's permissions. */
-  renew() {
-    if (this.state === "live") this.schedule(0);
+  /** Opens a new stream, which has the permissions of `user`. */
+  start(user) {
+    Object.assign(this, { user, isStopped: false });
+    this.schedule(0);
+  }
+
+  stop() {
+    this.isStopped = true;
+    this.pause("opening");
   }
 
   schedule(ms) {
@@ -90,31 +106,36 @@ export class Live extends EventTarget {
   }
 
   open() {
-    this.close();
+    if (this.isStopped) return;
     if (document.hidden) {
-      this.become("hidden");
+      this.pause("hidden");
       return;
     }
-    const asked = new URLSearchParams(this.wanted.map((path) => ["dir", path]));
+    this.source?.close();
+    const asked = new URLSearchParams(this.wanted);
     if (this.token !== null) asked.set("since", this.token);
+    if (this.user !== null) asked.set("user", this.user);
     const source = new EventSource(asked.size ? `${this.url}?${asked}` : this.url);
     this.source = source;
-    for (const kind of ["open", "pulse", "changes", "reset"]) {
+    for (const kind of ["open", "pulse", "changes", "znodes", "reset"]) {
       source.addEventListener(kind, (event) => this.onMessage(kind, event));
     }
-    source.onerror = () => this.onLost();
-    this.watch();
+    // A stream that was working gets one silent retry before the user is warned.
+    source.onerror = () => this.onFailure(this.attempts > 0 || this.state !== "live");
+    // "live" lasts only so long after the last event, however many streams are opened meanwhile.
+    if (this.state !== "live") this.watch();
   }
 
-  close() {
+  pause(state) {
+    clearTimeout(this.timer);
     clearTimeout(this.watchdog);
     this.source?.close();
-    this.source = null;
+    this.become(state);
   }
 
   watch() {
     clearTimeout(this.watchdog);
-    this.watchdog = setTimeout(() => this.onLost(), SILENCE_MS);
+    this.watchdog = setTimeout(() => this.onFailure(true), SILENCE_MS);
   }
 
   onMessage(kind, event) {
@@ -123,46 +144,41 @@ export class Live extends EventTarget {
     this.watch();
     const hadGap = this.attempts > 0 || this.state !== "live" || kind === "reset";
     this.attempts = 0;
+    this.isAnswering = false;
     if (event.lastEventId) this.token = event.lastEventId;
     const detail = parseResponse(event.data);
     if (kind === "changes") nameStats(detail.dirs);
     this.become("live");
-    this.dispatchEvent(new CustomEvent(kind, { detail }));
+    this.dispatchEvent(new CustomEvent(kind, { detail: kind === "znodes" ? namedStates(detail) : detail }));
     if (hadGap) this.dispatchEvent(new Event("gap"));
   }
 
-  onLost() {
-    this.close();
-    const pause = PAUSES_MS[Math.min(this.attempts, PAUSES_MS.length - 1)];
-    this.attempts += 1;
+  onFailure(isLost) {
+    this.source.close();
     if (this.state !== "lost") this.lostAt = Date.now();
-    // A stream that was working gets one silent retry before the user is warned.
-    if (this.attempts > 1 || this.state === "opening") {
-      this.become("lost");
+    if (isLost) {
+      this.pause("lost");
       this.probe();
     }
-    this.schedule(pause);
+    this.schedule(PAUSES_MS[Math.min(this.attempts, PAUSES_MS.length - 1)]);
+    this.attempts += 1;
+    this.dispatchEvent(new Event("interrupted"));
   }
 
   /** Checks /livez, to tell an unreachable server from one that has reached its limit of streams. */
   async probe() {
-    const was = this.isAnswering;
-    this.isAnswering = await fetch(urlOf("/livez"), { cache: "no-store" }).then(
+    const isAnswering = await fetch(urlOf("/livez"), { cache: "no-store", signal: AbortSignal.timeout(SILENCE_MS) }).then(
       (answer) => answer.ok,
       () => false,
     );
-    if (was !== this.isAnswering) this.dispatchEvent(new Event("state"));
+    if (this.state !== "lost" || isAnswering === this.isAnswering) return;
+    this.isAnswering = isAnswering;
+    this.dispatchEvent(new Event("state"));
   }
 
   onVisibility() {
-    if (document.hidden) {
-      clearTimeout(this.timer);
-      this.close();
-      this.become("hidden");
-    } else {
-      this.become("opening");
-      this.schedule(0);
-    }
+    this.pause(document.hidden ? "hidden" : "opening");
+    this.schedule(0);
   }
 
   become(state) {

@@ -19,12 +19,14 @@ export function signIn() {
     });
     return;
   }
-  const user = h("input", { name: "username", autocomplete: "username", required: true, autofocus: true });
+  const ended = app.endedUser;
+  const user = h("input", { name: "username", autocomplete: "username", required: true, autofocus: !ended, value: ended });
   const password = h("input", {
     name: "password",
     type: "password",
     autocomplete: "current-password",
     required: true,
+    autofocus: Boolean(ended),
   });
   openDialog({
     title: "Sign in",
@@ -35,7 +37,8 @@ export function signIn() {
     ],
     action: "Sign in",
     submit: async () => {
-      app.setLogin(await ask("POST", "/v1/login", { body: { user: user.value, password: password.value } }));
+      const body = { user: user.value.trim(), password: password.value };
+      app.setLogin(await ask("POST", "/v1/login", { body, isWrite: false }));
       toast(outcome(app.login));
     },
   });

@@ -20,6 +20,8 @@ const views = new Map();
 const page = new Visit();
 let shown = null;
 let visit = null;
+/** The user for whom the views have loaded their data, or null. */
+let reader = null;
 
 function viewOf(name) {
   if (!views.has(name)) views.set(name, new MAKERS[name]());
@@ -32,6 +34,14 @@ function showSignIn() {
   shown = null;
   const button = h("button.primary", { type: "button", onclick: () => signIn() }, "Sign in");
   replace(main, h("div.empty.grow", {}, h("p", {}, h("b", {}, "Sign in required"), "This cluster denies anonymous access."), button));
+}
+
+/** Discards the views when a login ends, because they hold what only that user may read. */
+function onLogin() {
+  const hasEnded = reader !== null && reader !== app.login.user;
+  reader = app.login.user;
+  if (hasEnded || app.login.required) views.clear();
+  if (!views.size) route();
 }
 
 function route() {
@@ -59,7 +69,7 @@ document.querySelector(".skip").addEventListener("click", (event) => {
 });
 
 document.addEventListener("keydown", (event) => {
-  if (event.key !== "k" || !(event.ctrlKey || event.metaKey)) return;
+  if (event.key !== "k" || !(event.ctrlKey || event.metaKey) || app.login.required) return;
   event.preventDefault();
   if (shown !== viewOf("tree")) {
     history.pushState(null, "", "#/tree/");
@@ -71,14 +81,9 @@ document.addEventListener("keydown", (event) => {
 
 setInterval(() => document.hidden || renewTimes(main), 5000);
 window.addEventListener("hashchange", route);
-// Loaded data depends on the user's roles, so the page reloads when `login.required` changes.
-await app.refreshLogin().catch(() => {});
-const wasRequired = app.login.required;
-// An open dialog may hold input, which the user can still save after signing in again.
-for (const kind of ["login", "dialog-closed"])
-  app.addEventListener(kind, () => {
-    if (app.login.required !== wasRequired && !document.querySelector("dialog")) location.reload();
-  });
+await app.refreshLogin();
+app.addEventListener("login", onLogin);
 app.addEventListener("login-wanted", () => signIn());
-if (!wasRequired) app.live.schedule(0);
+app.connect();
+reader = app.login.user;
 route();

@@ -1,8 +1,8 @@
 // The top bar and the notices below it.
 
 import { app } from "/page/js/app.js";
-import { h, keepFocus, replace, setAttributes, setText } from "/page/js/dom.js";
-import { count, moment } from "/page/js/format.js";
+import { h, patch, replace, setAttributes, setText } from "/page/js/dom.js";
+import { count, moment, namedText } from "/page/js/format.js";
 import { icon, mark } from "/page/js/icons.js";
 import { signIn, signOut } from "/page/js/login.js";
 import { address, parseAddress } from "/page/js/paths.js";
@@ -18,7 +18,6 @@ const VIEWS = [
 export class Shell {
   constructor(topbar, notices) {
     this.notices = notices;
-    this.shownNotices = "";
     this.leaderSeen = null;
     this.newLeader = null;
     this.links = VIEWS.map(([view, label]) =>
@@ -49,6 +48,8 @@ export class Shell {
     });
     app.addEventListener("as-of", () => this.drawNotices());
     app.live.addEventListener("state", () => this.draw());
+    // The links to the other servers name the view.
+    window.addEventListener("hashchange", () => this.drawNotices());
     this.drawUser();
     this.draw();
   }
@@ -71,7 +72,6 @@ export class Shell {
 
   drawCluster() {
     const { cluster: id, cluster_name: name } = app.pulse;
-    if (!id) return; // An older server, during a rolling upgrade.
     this.cluster.hidden = false;
     this.cluster.classList.toggle("is-named", Boolean(name));
     setText(this.cluster, app.clusterName);
@@ -93,7 +93,7 @@ export class Shell {
 
   draw() {
     const [tone, word] = app.login.required ? ["doubt", "signed out"] : standing(app.pulse, app.live.state);
-    replace(
+    patch(
       this.pulse,
       h(`span.dot.is-${tone}`, { "aria-hidden": "true" }),
       h("span", {}, word),
@@ -106,33 +106,27 @@ export class Shell {
     const { user, csrf, verified } = app.login;
     // A user of a client certificate has no login to end.
     const [onclick, title] = csrf ? [signOut, "Sign out"] : [() => signIn(), "Sign in as another user"];
-    keepFocus(this.user, () =>
-      replace(
-        this.user,
-        user
-          ? h(
-              "button",
-              { type: "button", onclick, title },
-              icon("user"),
-              h("bdi", {}, user),
-              verified ? null : h("span.badge.is-doubt", {}, "unverified"),
-              h("span.visually-hidden", {}, title.toLowerCase()),
-            )
-          : h("button", { type: "button", onclick: () => signIn() }, "Sign in"),
-      ),
+    patch(
+      this.user,
+      user
+        ? h(
+            "button",
+            { type: "button", onclick, title },
+            icon("user"),
+            h("bdi", {}, user),
+            verified ? null : h("span.badge.is-doubt", {}, "unverified"),
+            h("span.visually-hidden", {}, title.toLowerCase()),
+          )
+        : h("button", { type: "button", onclick: () => signIn() }, "Sign in"),
     );
   }
 
-  /** Redraws the notices only if they have changed, so that a screen reader announces them once. */
   drawNotices() {
-    const notices = [this.lost(), this.quorum(), this.members(), this.past()].filter(Boolean);
-    const words = JSON.stringify([notices.map(({ tone, text }) => [tone, text]), app.pulse?.members.length]);
-    if (words === this.shownNotices) return;
-    this.shownNotices = words;
-    keepFocus(this.notices, () => replace(this.notices, notices.map(noticeElement)));
+    const kinds = ["lost", "ended", "quorum", "members", "past"];
+    patch(this.notices, kinds.map((kind) => noticeElement(kind, this[kind]())));
   }
 
-  // The next four methods return a notice, { tone, text, links, button }, or null.
+  // The next five methods return a notice, { tone, text, links, button }, or null.
 
   lost() {
     const { live, pulse } = app;
@@ -145,6 +139,14 @@ export class Shell {
     const name = pulse ? `Server ${pulse.node}` : "This server";
     const text = `${name} has been unreachable since ${moment(live.lostAt)}. The data shown may be stale.`;
     return { tone: "bad", text: `${text} Reconnecting…`, links: linksToOthers(pulse), button };
+  }
+
+  ended() {
+    if (app.endedText === null) return null;
+    const { user, required } = app.login;
+    const now = user === null ? "You are browsing anonymously." : `You are signed in as ${namedText(user)}.`;
+    const button = h("button.small", { type: "button", onclick: () => signIn() }, "Sign in again");
+    return required ? { tone: "doubt", text: app.endedText } : { tone: "doubt", text: `${app.endedText} ${now}`, button };
   }
 
   quorum() {
@@ -166,8 +168,8 @@ export class Shell {
 
   past() {
     if (app.asOf === null) return null;
-    const { path, query } = parseAddress(location.hash);
     const goBack = () => {
+      const { path, query } = parseAddress(location.hash);
       location.hash = address("tree", path, { ...query, at: null });
     };
     const button = h("button.small", { type: "button", onclick: goBack }, "Back to now");
@@ -175,10 +177,12 @@ export class Shell {
   }
 }
 
-function noticeElement({ tone, text, links = [], button }) {
+function noticeElement(kind, notice) {
+  if (!notice) return null;
+  const { tone, text, links = [], button } = notice;
   return h(
     `div.notice.is-${tone}`,
-    {},
+    { "data-key": kind },
     icon(tone === "past" ? "clock" : "warning"),
     h("p.grow", {}, text, links.length ? [" Open this view on ", links] : null),
     button,

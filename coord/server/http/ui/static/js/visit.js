@@ -4,7 +4,7 @@
 // through their visit. Once it has ended, those promises never settle, so neither the code after an
 // `await` nor its error handler runs, and no view has to check whether it is still wanted.
 
-import { ask } from "/page/js/api.js";
+import { app } from "/page/js/app.js";
 
 export class Visit {
   #controller = new AbortController();
@@ -49,6 +49,6 @@ export class Visit {
 
   /** A GET request, which is aborted when the visit ends. `options` are those of `ask`. */
   get(path, query, options = {}) {
-    return this.wait(ask("GET", path, { ...options, query, signal: this.#controller.signal }));
+    return this.wait(app.ask("GET", path, { ...options, query, signal: this.#controller.signal }));
   }
 }

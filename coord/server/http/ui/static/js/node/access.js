@@ -3,24 +3,33 @@
 import { PERMISSIONS, permissionsText, principalOf } from "/page/js/acls.js";
 import { app, readQuery } from "/page/js/app.js";
 import { problemBox, table } from "/page/js/controls.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, patch } from "/page/js/dom.js";
 import { shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { askEditAcl } from "/page/js/node/edit_acl.js";
 import { escaped } from "/page/js/paths.js";
 
-export function accessTab(path, allowed, visit, onSaved) {
-  const body = h("div", {}, h("p.muted", {}, "Loading…"));
-  // The button appears before the ACL loads, so that it keeps the focus when the tab is redrawn.
-  const edit =
-    app.isSignedIn && app.asOf === null && allowed.includes("edit_acl")
-      ? h("button", { type: "button", onclick: () => askEditAcl(path, visit.begin("edit"), onSaved) }, icon("edit"), "Edit ACL")
-      : null;
-  visit.begin("acl").get(`/v1/acl${escaped(path)}`, app.asOf === null ? readQuery() : {}).then(
-    (found) => replace(body, listed(found)),
-    (problem) => replace(body, problemBox(problem)),
-  );
-  return h("section", {}, h("div.section-head", {}, h("h2.grow", {}, "Access control list"), edit), body);
+/** It lives as long as `visit`. `onSaved()` is called after the user has changed the ACL. */
+export class AccessTab {
+  constructor(path, visit, onSaved) {
+    Object.assign(this, { path, visit, onSaved });
+    this.head = h("div.section-head");
+    this.body = h("div", {}, h("p.muted", {}, "Loading…"));
+    this.elements = [h("section", {}, this.head, this.body)];
+  }
+
+  async draw(allowed) {
+    const { path, visit } = this;
+    const mayEdit = app.isSignedIn && app.asOf === null && allowed.includes("edit_acl");
+    const onclick = () => askEditAcl(path, visit.begin("edit"), this.onSaved);
+    patch(
+      this.head,
+      h("h2.grow", {}, "Access control list"),
+      mayEdit && h("button", { type: "button", onclick }, icon("edit"), "Edit ACL"),
+    );
+    const query = app.asOf === null ? readQuery() : {};
+    patch(this.body, await visit.begin("acl").get(`/v1/acl${escaped(path)}`, query).then(listed, problemBox));
+  }
 }
 
 function listed({ acl, stat, permissions: own }) {

@@ -2,7 +2,7 @@
 
 import { app, nodeAddress } from "/page/js/app.js";
 import { problemBox, table } from "/page/js/controls.js";
-import { h, keepFocus, replace, setText } from "/page/js/dom.js";
+import { h, patch, setText } from "/page/js/dom.js";
 import { age, bytes, count, decodedElement, namedText, shownName } from "/page/js/format.js";
 import { askDelete } from "/page/js/node/delete.js";
 import { typeBadge } from "/page/js/node/details.js";
@@ -13,13 +13,12 @@ import { Tree } from "/page/js/tree/model.js";
 import { recalled, remember } from "/page/js/view_state.js";
 
 const PAGE = PREVIEWS_MAX;
-const PRESS_MS = 500;
 
 export class ChildList {
   /** The list lives as long as `visit`. */
   constructor({ path, stat }, allowed, visit) {
     const { first = 0, isReversed = false, scrollTop = 0 } = recalled("children", path);
-    Object.assign(this, { path, allowed, visit, first, isReversed, pressTimer: 0, isDrawDue: false });
+    Object.assign(this, { path, allowed, visit, first, isReversed });
     /** The position to scroll to once the rows have arrived. */
     this.scrollDue = scrollTop;
     /** By name, the stat that each selected child had when it was last on display. */
@@ -39,7 +38,7 @@ export class ChildList {
     const turn = (text, step) => h("button.small", { type: "button", onclick: () => this.turn(step) }, text);
     [this.previous, this.next] = [turn("Previous", -PAGE), turn("Next", PAGE)];
     const keep = () => this.remember();
-    this.rows = h("div.rows", { onpointerdown: () => this.holdStill(), onclick: keep, onscrollend: keep });
+    this.rows = h("div.rows", { onclick: keep, onscrollend: keep });
     this.element = h(
       "section.children",
       { "aria-label": "Children" },
@@ -87,15 +86,15 @@ export class ChildList {
     this.draw();
   }
 
-  /** Reads the rows again if changes after `revision` may have been missed. */
-  doubt(revision = Infinity) {
-    if (this.directory.revision < revision) this.directory.doubt();
+  reload() {
+    this.directory.doubt();
     this.draw();
   }
 
-  onLogin() {
+  /** Drops the values on display, which the user may no longer be allowed to read. */
+  forgetValues() {
     this.previews.forget();
-    this.doubt();
+    this.reload();
   }
 
   reverse() {
@@ -153,18 +152,7 @@ export class ChildList {
     this.previews.update();
     this.updateSelection();
     this.drawBar(total);
-    this.isDrawDue = Boolean(this.pressTimer);
-    if (!this.isDrawDue) this.drawRows();
-  }
-
-  /** Delays redrawing, because replacing a row between press and release loses the click. */
-  holdStill() {
-    clearTimeout(this.pressTimer);
-    this.pressTimer = setTimeout(() => {
-      this.pressTimer = 0;
-      // Drawing clears the text that the press has selected.
-      if (this.isDrawDue) this.draw();
-    }, PRESS_MS);
+    this.drawRows();
   }
 
   drawBar(total) {
@@ -192,10 +180,7 @@ export class ChildList {
     let content = table("Children, by name", headings, rows);
     if (problem) content = problemBox(problem, again);
     else if (!rows.length && !isComplete) content = h("p.empty", { "aria-busy": "true" }, "Loading…");
-    // New rows push the others down, and the focus must follow its row.
-    const key = this.rows.contains(document.activeElement) && document.activeElement.dataset.key;
-    keepFocus(this.rows, () => replace(this.rows, content));
-    if (key) [...content.querySelectorAll("[data-key]")].find((it) => it.dataset.key === key)?.focus({ preventScroll: true });
+    patch(this.rows, content);
     if (this.scrollDue && rows.length && this.page.every(([, stat]) => stat !== undefined)) {
       this.rows.scrollTop = this.scrollDue;
       this.scrollDue = 0;
@@ -205,15 +190,15 @@ export class ChildList {
   row(name, stat) {
     const onchange = ({ target }) => {
       this.select(name, stat, target.checked);
-      target.closest("tr").classList.toggle("is-selected", target.checked);
       this.draw();
     };
     const isSelected = this.canDelete && this.selected.has(name);
-    const label = { "aria-label": `Select ${namedText(name)}`, "data-key": `select/${name}` };
+    const label = { "aria-label": `Select ${namedText(name)}` };
     const box = this.canDelete && h("input", { type: "checkbox", ...label, checked: isSelected, disabled: !stat, onchange });
     const href = nodeAddress(join(this.path, name));
-    const link = h("a.link.mono.name.wrap", { href, "data-key": name }, shownName(name), decodedElement(name));
+    const link = h("a.link.mono.name.wrap", { href }, shownName(name), decodedElement(name));
     return {
+      key: name,
       isSelected,
       cells: [
         h("div.child", {}, box, link, stat && typeBadge({ stat, ...this.directory.typeOf(name) })),

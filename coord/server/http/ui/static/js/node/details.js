@@ -1,14 +1,45 @@
 // The Details tab: a znode's metadata and watchers.
 
 import { badge, detailList, problemBox, sessionLink, table } from "/page/js/controls.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, patch } from "/page/js/dom.js";
 import { bytes, count, counted, duration, moment, namedText, shownName, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
 import { app } from "/page/js/app.js";
 
-export function detailsTab(node, visit) {
-  const { path, as_of: asOf } = node;
-  return [h("section", {}, statDetails(node, visit)), asOf === undefined && app.asOf === null ? watchers(path, visit) : null];
+/** The feed does not report watchers, so they are polled. */
+const WATCHERS_EVERY_MS = 5000;
+
+/** A znode's metadata, with the client that owns it. It lives as long as `visit`. */
+export class StatDetails {
+  constructor(element, visit) {
+    Object.assign(this, { element, visit, session: null, owner: null });
+  }
+
+  draw(node) {
+    this.node = node;
+    if (node.stat.owner_session !== this.session) this.loadOwner(node.stat.owner_session);
+    patch(this.element, statList(node, this.owner));
+  }
+
+  async loadOwner(session) {
+    Object.assign(this, { session, owner: null });
+    const visit = this.visit.begin("owner");
+    if (!session) return;
+    this.owner = await visit.get(`/v1/sessions/${session}`).catch(() => null);
+    this.draw(this.node);
+  }
+}
+
+export class DetailsTab {
+  constructor(path, visit) {
+    this.visit = visit;
+    this.stat = new StatDetails(h("section"), visit);
+    this.elements = [this.stat.element, app.asOf === null && watchers(path, visit)].filter(Boolean);
+  }
+
+  draw(node) {
+    this.stat.draw(node);
+  }
 }
 
 /** A badge for a znode that is not simply persistent. */
@@ -18,7 +49,7 @@ export function typeBadge({ stat, mode, ttl_ms: ttl }) {
   return mode === "container" ? badge("container", "accent") : null;
 }
 
-export function statDetails(node, visit) {
+function statList(node, owner) {
   const { stat } = node;
   return detailList([
     ["Created", when(stat.created_ms), revision(stat.created_revision)],
@@ -38,7 +69,7 @@ export function statDetails(node, visit) {
       `version ${count(stat.acl_version)}`,
       muted(stat.acl_version ? ` changed ${times(stat.acl_version)}` : " never changed"),
     ],
-    ["Lifetime", lifetime(node, visit)],
+    ["Lifetime", lifetime(node, owner)],
   ]);
 }
 
@@ -46,7 +77,7 @@ const muted = (text) => h("span.muted", {}, text);
 const revision = (number) => muted(` · revision ${number}`);
 const times = (number) => (number === 1 ? "once" : `${count(number)} times`);
 
-function lifetime(node, visit) {
+function lifetime(node, client) {
   const { stat, mode, ttl_ms: ttl } = node;
   const owner = stat.owner_session;
   if (ttl) {
@@ -60,26 +91,20 @@ function lifetime(node, visit) {
     typeBadge(node),
     " owned by ",
     sessionLink(owner, "session "),
-    h("span", {}, ownerOf(owner, visit)),
+    client && muted(` (${namedText(client.client || "unnamed")} at ${client.address || "?"})`),
   ];
 }
 
-/** An element that shows the owning session's client name and address once they have loaded. */
-function ownerOf(session, visit) {
-  const element = h("span.muted");
-  visit.get(`/v1/sessions/${session}`).then(
-    (found) => replace(element, ` (${namedText(found.client || "unnamed")} at ${found.address || "?"})`),
-    () => {},
-  );
-  return element;
+async function pollWatchers(body, path, visit) {
+  for (;;) {
+    if (!document.hidden) patch(body, await visit.get(`/v1/watchers${escaped(path)}`).then(listed, problemBox));
+    await visit.sleep(WATCHERS_EVERY_MS);
+  }
 }
 
 function watchers(path, visit) {
   const body = h("div", {}, h("p.muted", {}, "Loading…"));
-  visit.get(`/v1/watchers${escaped(path)}`).then(
-    (found) => replace(body, listed(found)),
-    (problem) => replace(body, problemBox(problem)),
-  );
+  pollWatchers(body, path, visit);
   return h(
     "section",
     {},
@@ -99,6 +124,7 @@ function listed({ watchers: found, total, node }) {
     "Watchers",
     [["Session"], ["Client"], ["Address"], ["Watches"]],
     found.map((one) => ({
+      key: `${one.session} ${one.address} ${one.recursive}`,
       cells: [
         one.session ? sessionLink(one.session) : "—",
         shownName(one.client || "unnamed"),

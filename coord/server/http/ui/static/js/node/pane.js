@@ -4,12 +4,12 @@ import { mayChangeSubtree, readActions } from "/page/js/actions.js";
 import { Problem } from "/page/js/api.js";
 import { app, nodeAddress, readQuery, toast } from "/page/js/app.js";
 import { empty, namedSession, problemBox, tabs } from "/page/js/controls.js";
-import { h, keepFocus, replace } from "/page/js/dom.js";
+import { h, patch, replace } from "/page/js/dom.js";
 import { bytes as size, counted, decodedElement, namedText, shownName, when } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { address, escaped, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
-import { accessTab } from "/page/js/node/access.js";
-import { detailsTab, typeBadge } from "/page/js/node/details.js";
+import { AccessTab } from "/page/js/node/access.js";
+import { DetailsTab, typeBadge } from "/page/js/node/details.js";
 import { askCopy } from "/page/js/node/copy.js";
 import { askCreate } from "/page/js/node/create.js";
 import { askDelete } from "/page/js/node/delete.js";
@@ -35,6 +35,8 @@ const TABS = [
   ["size", "Size"],
 ];
 
+const loading = () => h("p.empty", { "aria-busy": "true" }, "Loading…");
+
 export class NodePane {
   /**
    * `onList()` is called when children are listed, `onDeleted()` after the user has deleted the znode,
@@ -53,6 +55,11 @@ export class NodePane {
     this.timer = 0;
     this.rest = 0;
     this.loadedAt = 0;
+    this.isLoading = false;
+    /** The state that the feed reported during a load, whose reply may be older; otherwise undefined. */
+    this.stateDue = undefined;
+    /** The Details or Access tab that was drawn last. */
+    this.simpleTab = null;
     this.head = h("div.node-head");
     this.bar = tabs("Znode views", TABS, this.tab, (key) => this.choose(key));
     this.body = h("div.node-body", { role: "tabpanel", id: "tab-panel", tabindex: -1 });
@@ -75,7 +82,7 @@ export class NodePane {
     const chosen = TABS.some(([key]) => key === tab) ? tab : "value";
     if (chosen !== this.tab || !this.tabVisit || this.tabVisit.isOver) {
       this.tabVisit = this.visit.begin("tab");
-      replace(this.body, h("p.empty", { "aria-busy": "true" }, "Loading…"));
+      this.drawMessage(loading());
     }
     this.tab = chosen;
     remember("pane", this.path, { tab: chosen });
@@ -89,12 +96,13 @@ export class NodePane {
     this.path = path;
     this.query = query;
     this.shownAsOf = app.asOf;
-    keepFocus(this.body, () => this.setTab(query.tab ?? recalled("pane", path).tab ?? this.tab));
+    this.setTab(query.tab ?? recalled("pane", path).tab ?? this.tab);
     document.title = `${namedText(nameOf(path))} · coord`;
     if (isOther) {
       this.node = null;
       this.problem = null;
       this.allowed = null;
+      this.stateDue = undefined;
       this.value.reset(path);
       this.draw();
     }
@@ -107,12 +115,39 @@ export class NodePane {
     this.timer = 0;
     this.visit.cancel("actions");
     const visit = this.visit.begin("load");
+    this.isLoading = true;
     const [found, [allowed]] = await Promise.all([this.read(visit), readActions([this.path], visit)]);
     if (visit.isOver) return;
-    Object.assign(this, found, { allowed });
+    const { stateDue } = this;
+    const isDenied = this.node && found.problem?.status === 403;
+    Object.assign(this, found, { allowed, isLoading: false, stateDue: undefined });
     this.rest = REST_TIMES * (performance.now() - began);
     this.loadedAt = performance.now();
+    if (isDenied) this.forgetValues();
     this.draw();
+    if (stateDue !== undefined) this.onState(stateDue);
+  }
+
+  /** Reads everything on display again. */
+  reload() {
+    this.value.children?.reload();
+    this.subtreeTabs.get(this.tab)?.reload();
+    this.load();
+  }
+
+  /** Handles a change of the znode's ACL or of the login. */
+  onAccess() {
+    this.forgetValues();
+    this.load();
+  }
+
+  /** Makes the tabs drop what they have read, which the user may no longer be allowed to see. */
+  forgetValues() {
+    this.value.children?.forgetValues();
+    for (const tab of this.subtreeTabs.values()) tab.forget();
+    if (this.tab !== "history" && this.tab !== "deleted") return;
+    this.tabVisit.end();
+    this.setTab(this.tab);
   }
 
   async read(visit) {
@@ -149,23 +184,27 @@ export class NodePane {
       this.timer = setTimeout(() => this.load(), Math.max(0, this.loadedAt + this.rest - performance.now()));
   }
 
-  /** Handles the znode's new stat from the feed; null means that it was deleted. */
-  onStat(stat) {
-    if (app.asOf !== null || !this.path) return;
-    if (stat === null) {
-      this.visit.cancel("load");
+  /** Handles the znode's state from the feed: its stat, null if it does not exist, or "denied". */
+  onState(stat) {
+    if (app.asOf !== null) return;
+    if (this.isLoading) this.stateDue = stat;
+    else if (stat === "denied") {
+      if (this.problem?.status !== 403) this.loadSoon();
+    } else if (stat === null) {
+      if (this.problem?.isMissing) return;
       this.node = null;
       this.problem = new Problem("", 404);
       this.draw();
       this.reloadActions();
-    } else if (
+    } else if (this.problem?.isAncestor) return;
+    else if (
       !this.node ||
       stat.modified_revision !== this.node.stat.modified_revision ||
       stat.acl_version !== this.node.stat.acl_version ||
       stat.created_revision !== this.node.stat.created_revision
     ) {
       this.loadSoon();
-    } else {
+    } else if (stat.children_revision > this.node.stat.children_revision) {
       this.node.stat = stat;
       this.drawHead();
       if (["value", "details", "deleted"].includes(this.tab)) this.drawBody();
@@ -181,13 +220,11 @@ export class NodePane {
   }
 
   drawHead() {
-    keepFocus(this.head, () =>
-      replace(
-        this.head,
-        h("div.node-title", {}, this.crumbs(), this.actions()),
-        decodedElement(nameOf(this.path)),
-        this.node ? this.summary(this.node) : null,
-      ),
+    patch(
+      this.head,
+      h("div.node-title", {}, this.crumbs(), this.actions()),
+      decodedElement(nameOf(this.path)),
+      this.node ? this.summary(this.node) : null,
     );
   }
 
@@ -237,7 +274,7 @@ export class NodePane {
     }
     const { path, allowed } = this;
     const button = (what, name, text, onclick, title) =>
-      h(what, { type: "button", onclick, title }, icon(name), h("span", {}, text));
+      h(what, { type: "button", "data-key": text, onclick, title }, icon(name), h("span", {}, text));
     const save = () => downloadExport(path);
     const exporting = button("button.quiet.minor", "down", "Export", save, "Download this subtree as readable JSON");
     if (!app.isSignedIn) {
@@ -278,7 +315,7 @@ export class NodePane {
       typeBadge(node),
       h("span", {}, "version ", h("b", {}, stat.version)),
       h("span", {}, h("b", {}, size(stat.bytes))),
-      stat.children ? h("span", {}, h("b", {}, counted(stat.children, "child", "children"))) : null,
+      stat.children ? h("span", { "data-key": "children" }, h("b", {}, counted(stat.children, "child", "children"))) : null,
       h("span", {}, "changed ", when(stat.modified_ms)),
       owner
         ? h("span", {}, "owner ", namedSession(owner))
@@ -287,10 +324,6 @@ export class NodePane {
   }
 
   drawBody() {
-    keepFocus(this.body, () => this.fillBody());
-  }
-
-  fillBody() {
     const allowed = this.allowed ?? [];
     if (this.subtreeTabs.has(this.tab)) {
       this.subtreeTabs.get(this.tab).draw(this.body, this.path, this.tabVisit);
@@ -298,7 +331,7 @@ export class NodePane {
     }
     // The admin permission is enough to see and repair the ACL of an unreadable znode.
     if (this.tab === "access" && (this.node || (this.problem?.status === 403 && !this.problem.isAncestor))) {
-      replace(this.body, accessTab(this.path, allowed, this.tabVisit, () => this.load()));
+      this.mount((visit) => new AccessTab(this.path, visit, () => this.load())).draw(allowed);
       return;
     }
     if (this.tab === "deleted" && (this.node || this.problem)) {
@@ -306,21 +339,43 @@ export class NodePane {
       return;
     }
     if (this.problem && this.tab !== "history") {
-      replace(this.body, this.missing());
+      this.drawMessage(this.missing());
       return;
     }
     if (!this.node && this.tab !== "history") {
-      replace(this.body, h("p.empty", { "aria-busy": "true" }, "Loading…"));
+      this.drawMessage(loading());
       return;
     }
     if (this.tab === "value") this.value.draw(this.body, this.node, allowed, this.tabVisit);
-    else if (this.tab === "details") replace(this.body, detailsTab(this.node, this.tabVisit.begin("details")));
+    else if (this.tab === "details") this.mount((visit) => new DetailsTab(this.path, visit)).draw(this.node);
     else this.history.draw(this.body, this.path, this.node, allowed, this.query, this.tabVisit);
+  }
+
+  /** Returns the Details or Access tab on display. If there is none, `make(visit)` creates it. */
+  mount(make) {
+    if (!this.simpleTab || this.simpleTab.visit.isOver) {
+      this.simpleTab = make(this.tabVisit.begin("simple"));
+      replace(this.body, this.simpleTab.elements);
+    }
+    return this.simpleTab;
+  }
+
+  /** Shows a message in place of the tab's content. If that has the focus, the panel takes it. */
+  drawMessage(message) {
+    const hadFocus = this.body.contains(document.activeElement);
+    this.tabVisit.cancel("simple");
+    this.value.children?.visit.end();
+    patch(this.body, h("div", { "data-key": "message" }, message));
+    if (hadFocus && !this.body.contains(document.activeElement)) this.body.focus({ preventScroll: true });
   }
 
   missing() {
     if (this.problem.isAncestor)
       return empty("Your roles grant access only to paths below this znode.", "Select one in the tree.");
+    if (this.problem.status === 403) {
+      const text = app.isSignedIn ? "Sign in as another user" : "Sign in to read it";
+      return [problemBox(this.problem), h("p.empty", {}, h("button", { type: "button", onclick: () => signIn() }, text))];
+    }
     if (!this.problem.isMissing) return problemBox(this.problem, () => this.load());
     const isPast = app.asOf !== null;
     return empty(

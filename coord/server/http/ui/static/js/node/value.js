@@ -2,11 +2,11 @@
 
 import { segments } from "/page/js/controls.js";
 import { download } from "/page/js/download.js";
-import { h, keepFocus, replace } from "/page/js/dom.js";
+import { h, keep, patch, replace } from "/page/js/dom.js";
 import { bytes as size, count } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { ChildList } from "/page/js/node/children.js";
-import { statDetails } from "/page/js/node/details.js";
+import { StatDetails } from "/page/js/node/details.js";
 import { bytesOf, FORMS, look } from "/page/js/values/detect.js";
 import { contentOf } from "/page/js/values/gzip.js";
 import { shown } from "/page/js/values/show.js";
@@ -25,7 +25,9 @@ export class ValueTab {
     this.list = null;
     this.holder = h("div.value-holder");
     this.contents = h("div.contents", {}, this.holder);
-    this.details = h("aside", { "aria-label": "Details" });
+    this.aside = h("aside", { "aria-label": "Details" });
+    this.bar = h("div");
+    this.element = h("div.node-body", {}, this.bar, h("div.value-and-details", {}, this.contents, this.aside));
     this.reset(null);
   }
 
@@ -53,22 +55,31 @@ export class ValueTab {
   }
 
   async draw(body, node, allowed, visit) {
-    if (!body.contains(this.element)) this.list?.visit.end();
-    this.drawChildren(node, allowed, visit);
-    const key = `${node.path} ${node.stat.created_revision} ${node.stat.modified_revision}`;
-    if (this.drawn !== key || !body.contains(this.element)) {
-      this.drawn = key;
-      if (!body.contains(this.element)) {
-        this.bar = h("div");
-        replace(this.holder);
-        this.element = h("div.node-body", {}, this.bar, h("div.value-and-details", {}, this.contents, this.details));
-        replace(body, this.element);
-      }
-      const stored = bytesOf(node);
-      const content = await visit.begin("unpack").wait(contentOf(stored));
-      keepFocus(this.element, () => this.fill(node.path, stored, content));
+    if (!body.contains(this.element)) {
+      this.list?.visit.end();
+      this.details = new StatDetails(this.aside, visit.begin("details"));
+      this.drawn = null;
+      for (const element of [this.bar, this.holder]) replace(element);
+      replace(body, this.element);
     }
-    keepFocus(this.details, () => replace(this.details, statDetails(node, visit.begin("details"))));
+    this.drawChildren(node, allowed, visit);
+    this.details.draw(node);
+    const key = `${node.path} ${node.stat.created_revision} ${node.stat.modified_revision}`;
+    if (this.drawn === key) return;
+    this.drawn = key;
+    const stored = bytesOf(node);
+    this.fill(node.path, stored, await visit.begin("unpack").wait(contentOf(stored)));
+  }
+
+  drawValue(bytes, looked, form) {
+    const value = shown(bytes, looked, form);
+    if (form !== "hex" || !value) return void patch(this.holder, value);
+    // A hex dump draws its own lines as it scrolls, so a new one takes over from the old one.
+    const old = this.holder.querySelector(".hex");
+    const [scrollTop, hadFocus] = [old?.scrollTop ?? 0, old === document.activeElement];
+    patch(this.holder, keep(value));
+    value.scrollTop = scrollTop;
+    if (hadFocus) value.focus({ preventScroll: true });
   }
 
   fill(path, stored, content) {
@@ -77,22 +88,22 @@ export class ValueTab {
     const disabled = FORMS.filter((form) => form !== "hex" && looked[form] === null);
     const isPossible = this.form !== null && !disabled.includes(this.form);
     const form = isPossible ? this.form : looked.likely;
-    replace(this.holder, shown(bytes, looked, form));
+    this.drawValue(bytes, looked, form);
     const choose = (chosen) => {
       this.form = chosen;
       remember("value", path, { form: chosen });
-      replace(this.holder, shown(bytes, looked, chosen));
+      this.drawValue(bytes, looked, chosen);
     };
     const entries = FORMS.map((each) => [each, LABELS[each]]);
     const chooseLayer = (layer) => {
       this.layer = layer;
       remember("value", path, { layer });
-      keepFocus(this.element, () => this.fill(path, stored, content));
+      this.fill(path, stored, content);
     };
     const length = content.isUnpacked
       ? `gzip: ${size(stored.length)} stored, ${size(content.bytes.length)} unpacked`
       : lengthOf(stored);
-    replace(
+    patch(
       this.bar,
       h(
         "div.value-bar",

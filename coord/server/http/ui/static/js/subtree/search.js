@@ -2,7 +2,7 @@
 
 import { nodeAddress } from "/page/js/app.js";
 import { segments } from "/page/js/controls.js";
-import { append, h } from "/page/js/dom.js";
+import { append, h, keep } from "/page/js/dom.js";
 import { counted, shownName } from "/page/js/format.js";
 import { ScanTab } from "/page/js/subtree/scan.js";
 import { markedPath } from "/page/js/tree/search.js";
@@ -98,6 +98,6 @@ export class SearchTab extends ScanTab {
   }
 
   results() {
-    return this.list;
+    return keep(this.list);
   }
 }

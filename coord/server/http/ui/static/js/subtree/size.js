@@ -79,7 +79,8 @@ export class SizeTab extends ScanTab {
   row(size) {
     const href = nodeAddress(size.path, { tab: "size" });
     const percent = (100 * size[this.order]) / (this.total[this.order] || 1);
-    const filled = h("i");
+    // The content security policy keeps `patch` from copying a style, so another width is another element.
+    const filled = h("i", { "data-key": percent });
     filled.style.width = `${percent}%`;
     const cells = [
       [
@@ -90,6 +91,6 @@ export class SizeTab extends ScanTab {
       h("span.bar", { role: "img", "aria-label": `${Math.round(percent)}%` }, filled),
       ...FIGURES.map(([figure, , format]) => format(size[figure])),
     ];
-    return { cells, open: () => location.assign(href) };
+    return { key: size.path, cells, open: () => location.assign(href) };
   }
 }

@@ -75,6 +75,7 @@ export class Loader {
       }
     } catch (error) {
       if (error.isMissing) this.onMissing(path);
+      else if (error.status === 403) this.tree.deny(directory, error);
       else directory.problem = error;
       this.onChange();
     }
@@ -98,7 +99,7 @@ export class Loader {
     return [...this.inSight()].filter(([path, rows]) => {
       const directory = this.tree.directory(path);
       const isBusy = this.refreshing.has(directory) || (this.running.has(path) && !directory?.shown.length);
-      return !isBusy && directory?.isDoubtful(...rows);
+      return !isBusy && !directory?.problem && directory?.isDoubtful(...rows);
     });
   }
 
@@ -117,9 +118,13 @@ export class Loader {
         directory.looked = [first, isAtEnd ? Infinity : last];
       }
     } catch (error) {
-      directory.doubt();
-      if (error.isMissing) this.onMissing(path);
-      return;
+      if (error.status === 403) this.tree.deny(directory, error);
+      else {
+        directory.doubt();
+        if (error.isMissing) this.onMissing(path);
+        else this.visit.sleep(LOOK_EVERY_MS).then(() => this.lookAgain());
+        return;
+      }
     } finally {
       this.refreshing.delete(directory);
     }

@@ -90,9 +90,11 @@ export class Directory {
     return spans.map(({ first, last }) => ({ after: this.names[first - 1], limit: last - first + 1 }));
   }
 
+  /** Marks the rows for reloading, also those whose loading has failed. */
   doubt() {
     this.isStale = true;
     this.looked = null;
+    this.problem = null;
   }
 
   /** Records that a child has changed and must be reloaded. */
@@ -271,6 +273,13 @@ export class Tree {
     if (path !== ROOT) this.directories.get(parentOf(path))?.open.delete(nameOf(path));
   }
 
+  /** Drops the rows of a directory that the user may no longer read. */
+  deny(directory, problem) {
+    for (const child of directory.open.values()) this.close(child.path);
+    directory.forget(0);
+    directory.problem = problem;
+  }
+
   /** Removes a deleted znode and its expanded descendants. */
   drop(path) {
     this.close(path);
@@ -285,7 +294,11 @@ export class Tree {
     }
     // In an ancestor of a granted path, the stat also counts hidden children.
     if (!partial) directory.total = stat.children;
-    for (const name of names) directory.markChanged(name);
+    for (const name of names) {
+      directory.markChanged(name);
+      // The child may have become unreadable, and the feed then says nothing about its own children.
+      directory.open.get(name)?.doubt();
+    }
     if (more) directory.doubt();
   }
 

@@ -1,7 +1,7 @@
 // The left pane of the tree view: the search field and the rows, which the feed keeps current.
 
 import { app, go } from "/page/js/app.js";
-import { append, h, replace } from "/page/js/dom.js";
+import { h, patch } from "/page/js/dom.js";
 import { count, counted, shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { parentOf, ROOT } from "/page/js/paths.js";
@@ -14,11 +14,12 @@ const OPEN_MAX = 200;
 
 /**
  * Calls `onPick(path)` when a row is selected, and `onRemove(path)` on the Delete key. `listed()` gives
- * the directory that the other pane lists, if any, which the feed must follow too.
+ * the directory that the other pane lists, if any, and `znodes()` some single znodes. The feed must
+ * follow those too.
  */
 export class TreePane {
-  constructor(onPick, onRemove, listed) {
-    this.listed = listed;
+  constructor(onPick, onRemove, listed, znodes) {
+    Object.assign(this, { listed, znodes });
     this.tree = new Tree();
     this.view = new TreeView(this.tree);
     this.loader = new Loader(
@@ -150,13 +151,15 @@ export class TreePane {
 
   /** Subscribes to the open directories, visible ones first. Any that do not fit are marked stale. */
   follow() {
-    if (app.asOf !== null) return;
+    if (this.visit.isOver) return;
+    // A past tree does not change, but the current ACLs decide who may read it.
+    if (app.asOf !== null) return void app.live.follow([], new Set(this.znodes()));
     const inSight = [...this.view.inSight().keys()];
     const others = this.tree.paths.filter((path) => !inSight.includes(path));
     const open = [...inSight, ...others].filter((path) => this.tree.directory(path));
-    const followed = new Set(app.live.follow(new Set([this.listed(), ...open].filter(Boolean))));
+    const followed = new Set(app.live.follow(new Set([this.listed(), ...open].filter(Boolean)), new Set(this.znodes())));
     for (const [path, directory] of this.tree.directories)
-      if (!followed.has(path) && !directory.isStale) directory.doubt();
+      if (!followed.has(path) && !directory.isStale && !directory.problem) directory.doubt();
     this.loader.lookAgain();
   }
 
@@ -176,10 +179,16 @@ export class TreePane {
     this.loader.lookAgain();
   }
 
-  /** Marks every open directory as stale after the feed has lost changes. */
-  onReset() {
+  /** Reads the visible rows again, including those that failed to load. */
+  reload() {
     this.doubtAll();
-    this.loader.lookAgain();
+    this.view.draw();
+  }
+
+  /** Reads the children of `path` again if it is expanded. */
+  doubt(path) {
+    this.tree.directory(path)?.doubt();
+    this.view.draw();
   }
 
   doubtAll() {
@@ -193,8 +202,8 @@ export class TreePane {
     if (!directory) return;
     const known = directory.isComplete ? "" : `, ${count(directory.names.length)} loaded`;
     const order = directory.shown.length && !directory.isSorted ? ", in byte order" : "";
-    replace(this.foot);
-    append(this.foot, [
+    patch(
+      this.foot,
       h(
         "span.ellipsis",
         {},
@@ -203,6 +212,6 @@ export class TreePane {
         order,
         known,
       ),
-    ]);
+    );
   }
 }

@@ -1,7 +1,7 @@
 // The search field, which finds znodes by path. Text starting with "/" opens that path.
 
 import { app } from "/page/js/app.js";
-import { h, replace, setAttributes } from "/page/js/dom.js";
+import { h, patch, setAttributes } from "/page/js/dom.js";
 import { count, decodedElement, namedText, shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 
@@ -14,6 +14,8 @@ export class Search {
     this.go = go;
     this.options = [];
     this.at = -1;
+    /** Whether Enter was pressed before the first match of the text had arrived. */
+    this.isEnterDue = false;
     this.input = h("input", {
       type: "search",
       id: "search",
@@ -56,6 +58,10 @@ export class Search {
     const visit = this.visit.begin("search");
     const text = this.input.value.trim();
     if (!text) return this.close();
+    // The matches on display belong to the previous text.
+    this.at = -1;
+    this.isEnterDue = false;
+    this.mark();
     if (text.startsWith("/"))
       return this.show(
         [{ path: text.length > 1 ? text.replace(/\/+$/, "") : text }],
@@ -100,9 +106,10 @@ export class Search {
   }
 
   show(found, text, note) {
+    if (this.isEnterDue && found.length) return this.choose(found[0].path);
     this.options = found.map(({ path }) => path);
     this.at = this.options.length ? Math.max(0, Math.min(this.at, this.options.length - 1)) : -1;
-    replace(
+    patch(
       this.matches,
       found.map(({ path }, at) =>
         h(
@@ -118,7 +125,7 @@ export class Search {
         ),
       ),
     );
-    replace(this.note, note);
+    patch(this.note, note);
     this.matches.hidden = !found.length;
     this.list.hidden = false;
     setAttributes(this.input, { "aria-expanded": String(found.length > 0) });
@@ -139,7 +146,8 @@ export class Search {
       this.at = (this.at + step + this.options.length) % this.options.length;
       this.mark();
     } else if (event.key === "Enter" && this.at >= 0) this.choose(this.options[this.at]);
-    else if (event.key === "Escape" && !this.list.hidden) this.close();
+    else if (event.key === "Enter") this.isEnterDue = true;
+    else if (event.key === "Escape" && (!this.list.hidden || this.isEnterDue)) this.close();
     else return;
     event.preventDefault();
   }
@@ -161,6 +169,7 @@ export class Search {
     this.visit.cancel("search");
     this.list.hidden = true;
     this.at = -1;
+    this.isEnterDue = false;
     this.options = [];
     setAttributes(this.input, { "aria-expanded": "false", "aria-activedescendant": null });
   }

@@ -1,7 +1,7 @@
 // Draws the visible rows and handles mouse and keyboard input. The tree keeps the focus, and
 // aria-activedescendant identifies the active row.
 
-import { h, replace, setAttributes, setText } from "/page/js/dom.js";
+import { h, keep, patch, replace, setAttributes, setText } from "/page/js/dom.js";
 import { bytes, count, counted, namedText, sessionName, shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { decoded, parentOf, ROOT } from "/page/js/paths.js";
@@ -65,22 +65,13 @@ export class TreeView extends EventTarget {
       this.fillRow(element, row, at);
       drawn.set(key, element);
     }
-    for (const [key, element] of this.rows) if (!drawn.has(key)) element.remove();
     this.rows = drawn;
-    this.arrange([...drawn.values()]);
+    patch(this.sizer, [...drawn.values()].map(keep));
     const active = drawn.get(this.tree.active);
     setAttributes(this.element, { "aria-activedescendant": active ? active.id : null });
     for (const [path, upTo] of needed) this.emit("need", { path, upTo });
     this.reachGoal();
     this.emit("drawn");
-  }
-
-  /** Puts the rows' elements into the DOM in display order. */
-  arrange(elements) {
-    for (const [at, element] of elements.entries()) {
-      if (this.sizer.children[at] !== element)
-        this.sizer.insertBefore(element, this.sizer.children[at] ?? null);
-    }
   }
 
   newRow() {

@@ -17,6 +17,7 @@ export class TreeView {
       (path) => this.pick(path),
       (path) => path === this.node.path && this.node.remove(),
       () => this.children?.path,
+      () => (this.node.path ? [this.node.path, parentOf(this.node.path), ROOT] : [ROOT]),
     );
     this.node = new NodePane(
       () => this.rows.follow(),
@@ -36,13 +37,15 @@ export class TreeView {
     this.isPicking = false;
     /** The path that the last pick has put into the address. */
     this.picked = null;
-    /** The path and ACL version of the selected znode's parent, as the feed last reported them. */
-    this.parentAcl = null;
-    app.live.addEventListener("changes", ({ detail }) => this.onChanges(detail));
-    app.addEventListener("login", () => this.children?.onLogin());
-    app.addEventListener("reload", () => this.reload());
+    /** By path, the ACL version or the other state that the feed last reported for a single znode. */
+    this.access = new Map();
+    app.live.addEventListener("changes", ({ detail }) => this.isShown && this.onChanges(detail));
+    app.live.addEventListener("znodes", ({ detail }) => this.isShown && this.onZnodes(detail));
+    app.addEventListener("login", () => this.isShown && this.node.onAccess());
+    app.addEventListener("reload", () => this.isShown && this.reload());
     app.addEventListener("as-of", () => this.restart());
     app.addEventListener("restored", ({ detail: path }) => {
+      if (!this.isShown) return;
       location.hash = address("tree", path, { tab: this.node.tab === "history" ? "history" : "value" });
       // The button that opened the dialog is about to be redrawn or removed.
       this.node.body.focus();
@@ -99,31 +102,29 @@ export class TreeView {
 
   onChanges(news) {
     this.rows.onChanges(news);
-    if (!this.isShown || !this.node.path) return;
     const { path } = this.node;
-    if (app.asOf === null && news.dirs[path]) this.children?.onNews(news.dirs[path]);
-    this.checkParentAcl(news.dirs, parentOf(path));
-    const directory = news.dirs[path === ROOT ? ROOT : parentOf(path)];
-    if (!directory) return;
-    if (path === ROOT) this.node.onStat(directory.stat);
-    const own = directory.entries.find(([name]) => name === nameOf(path));
-    if (own) this.node.onStat(own[1]);
-    else if (directory.more || directory.names.includes(nameOf(path))) this.node.loadSoon();
+    if (app.asOf !== null) return;
+    if (news.dirs[path]) this.children?.onNews(news.dirs[path]);
+    // Only its parent reports a change of an unreadable znode, whose ACL the user may be allowed to see.
+    if (!this.node.node && news.dirs[parentOf(path)]?.names.includes(nameOf(path))) this.node.loadSoon();
   }
 
-  /** The parent's ACL decides whether the selected znode can be deleted. */
-  checkParentAcl(dirs, parent) {
-    const above = dirs[parentOf(parent)];
-    const stat = parent === ROOT ? above?.stat : above?.entries.find(([name]) => name === nameOf(parent))?.[1];
-    if (!stat?.acl_version || this.parentAcl === `${parent} ${stat.acl_version}`) return;
-    this.parentAcl = `${parent} ${stat.acl_version}`;
-    this.node.reloadActions();
+  /** Handles the states of the selected znode, its parent and the root. */
+  onZnodes(states) {
+    const { path } = this.node;
+    const known = this.access;
+    this.access = new Map([...states].map(([one, state]) => [one, state?.acl_version ?? state]));
+    const changed = [...states.keys()].filter((one) => known.has(one) && known.get(one) !== this.access.get(one));
+    for (const one of changed) this.rows.doubt(one);
+    if (states.has(path)) this.node.onState(states.get(path));
+    if (changed.includes(path) && states.get(path) !== null) this.node.onAccess();
+    // The parent's ACL decides whether the selected znode can be deleted.
+    else if (changed.includes(parentOf(path)) || (!known.has(parentOf(path)) && this.access.get(parentOf(path)) > 0))
+      this.node.reloadActions();
   }
 
   reload() {
-    if (!this.isShown) return;
-    this.rows.onReset();
-    this.children?.doubt();
-    if (this.node.path) this.node.load();
+    this.rows.reload();
+    this.node.reload();
   }
 }
