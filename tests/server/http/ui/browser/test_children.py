@@ -263,7 +263,7 @@ def test_a_subtree_recreated_while_the_delete_dialog_is_open_is_not_deleted(new_
     client.create("/replaced/new", make_parents=True)
     dialog.get_by_label("Type /replaced to confirm").fill("/replaced")
     dialog.get_by_role("button", name="Delete subtree").click()
-    dialog.get_by_text("Another client has recreated /replaced.").wait_for()
+    dialog.get_by_text("Nothing was deleted.").wait_for()
     assert client.exists("/replaced/new")
 
 

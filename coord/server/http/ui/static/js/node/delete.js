@@ -63,6 +63,7 @@ class DeleteDialog {
     const closed = new Promise((resolve) => this.opened.dialog.addEventListener("close", resolve));
     closed.then(() => this.deletion.report());
     this.hasFailed = false;
+    this.opened.listen("login", () => this.survey());
     this.opened.listen("reload", () => this.hasFailed && this.survey());
     this.survey();
   }
@@ -193,7 +194,8 @@ class Deletion {
   }
 
   record(finished, { revisions, deleted }) {
-    this.left = this.left.filter((node) => !finished.includes(node));
+    const gone = new Set(finished.map(({ path }) => path));
+    this.left = this.left.filter(({ path }) => !gone.has(path));
     this.revisions.push(revisions);
     this.deleted += deleted;
   }
