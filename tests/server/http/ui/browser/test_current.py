@@ -1,4 +1,4 @@
-"""While the page says "live", the Tree view shows the present state, without disturbing the user."""
+"""Under "live", the Tree view shows the present state, and updates do not disturb the user."""
 
 from __future__ import annotations
 
