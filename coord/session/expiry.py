@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from coord.model.limits import ELECTION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN
-from coord.session.tracker import ANY_SERVER, SessionTracker
+from coord.session.tracker import ANY_SERVER, Overdue, SessionTracker
 
 GRACE_MS: Final = 2_000
 """The minimum time between a timed-out session's deadline and the proposal to expire it.
@@ -106,6 +106,8 @@ class ExpiryPolicy:
         self._started_ms = 0
         """When the timeouts of the sessions in ``_unloaded`` began: the time of activation plus all
         later pauses and outages."""
+        self._activation = (0, "")
+        """The time of the last activation, and its cause: "election" or "stall"."""
         self._absent: dict[int, set[tuple[int, int]]] = {}
         """Each server's latest report of absent sessions since the activation."""
         self.suspects: list[list[int]] = []
@@ -139,7 +141,9 @@ class ExpiryPolicy:
 
     # --- leadership ------------------------------------------------------------------------------
 
-    def activate(self, sessions: Iterable[int], lookup: Lookup, now_ms: int) -> None:
+    def activate(
+        self, sessions: Iterable[int], lookup: Lookup, now_ms: int, *, is_new_leader: bool = True
+    ) -> None:
         """Start to accept heartbeats, and give every session its full timeout (rule 1).
 
         ``sessions`` holds the ids of all open sessions. To keep this call short, the sessions are
@@ -151,6 +155,7 @@ class ExpiryPolicy:
         self._pauses.clear()
         self._active = True
         self._seen_ms = self._started_ms = now_ms
+        self._activation = (now_ms, "election" if is_new_leader else "stall")
         self._lookup = lookup
         self._unloaded = list(sessions)
         self._unloaded.reverse()
@@ -163,7 +168,7 @@ class ExpiryPolicy:
     def _load(self, session: int) -> None:
         found = self._untracked(session)
         if found is not None:
-            self._tracker.opened(session, found[0], found[1], self._started_ms)
+            self._tracker.inherited(session, found[0], found[1], self._started_ms)
 
     def _untracked(self, session: int) -> tuple[int, int] | None:
         return None if session in self._tracker else self._lookup(session)
@@ -252,18 +257,23 @@ class ExpiryPolicy:
         self._observe(now_ms)
         self._load_some()
         return [
-            Expiry(
-                overdue.session,
-                overdue.generation,
-                {
-                    "last_heard_ms": now_ms - overdue.heard_ms,
-                    "deadline_ms": now_ms - overdue.deadline_ms,
-                    "leader": self._leader,
-                    "pauses": [[now_ms - pause.ended_ms, pause.gap_ms] for pause in self._pauses],
-                },
-            )
+            Expiry(overdue.session, overdue.generation, self._reason(overdue, now_ms))
             for overdue in self._tracker.overdue(now_ms, self._grace_ms, EXPIRIES_AT_ONCE)
         ]
+
+    def _reason(self, overdue: Overdue, now_ms: int) -> dict[str, object]:
+        """Describe an expiry; see ``commands.expire_session``."""
+        contact_ms = self._tracker.contact_ms(overdue.session)
+        activated_ms, cause = self._activation
+        # Under rule 6, the members vouch for a silence that began before the activation.
+        heard_ms = min(activated_ms, overdue.heard_ms) if contact_ms is None else contact_ms
+        return {
+            "last_heard_ms": now_ms - heard_ms,
+            "deadline_ms": now_ms - overdue.deadline_ms,
+            "leader": self._leader,
+            "pauses": [[now_ms - pause.ended_ms, pause.gap_ms] for pause in self._pauses],
+            **({"unheard_since": cause} if contact_ms is None else {}),
+        }
 
     def is_ending(self, session: int) -> bool:
         """Whether ``check`` has returned the session's expiry and the outcome is not known yet."""

@@ -49,6 +49,7 @@ class Overdue(NamedTuple):
 
 class _Row:
     __slots__ = (
+        "contact_ms",
         "deadline_ms",
         "extended_ms",
         "generation",
@@ -63,6 +64,9 @@ class _Row:
         self.generation = generation
         self.timeout_ms = timeout_ms
         self.heard_ms = now_ms
+        self.contact_ms: int | None = None
+        """The last contact on the caller's clock, or None if there was none. It serves diagnosis
+        only, so no restart, pause or outage moves it."""
         self.deadline_ms = now_ms + timeout_ms
         self.extended_ms = extended_ms
         """The tracker's total pause time when the last contact was recorded. Only later pauses
@@ -111,6 +115,15 @@ class SessionTracker:
     def __contains__(self, session: int) -> bool:
         return session in self._rows
 
+    def inherited(self, session: int, generation: int, timeout_ms: int, now_ms: int) -> None:
+        """Start the full timeout of an untracked session, without counting that as a contact."""
+        self.opened(session, generation, timeout_ms, now_ms)
+        self._rows[session].contact_ms = None
+
+    def contact_ms(self, session: int) -> int | None:
+        """Return when a tracked session was last heard from, or None if it never was."""
+        return self._rows[session].contact_ms
+
     def opened(self, session: int, generation: int, timeout_ms: int, now_ms: int) -> None:
         """Start the full timeout of a session that was opened or attached.
 
@@ -135,6 +148,7 @@ class SessionTracker:
             row.extended_ms = self._extended_ms
             row.heard_ms = max(row.heard_ms, now)
             row.deadline_ms = row.heard_ms + timeout_ms
+        row.contact_ms = now_ms
         if row.queued_ms is None or row.deadline_ms < row.queued_ms:
             self._queue(session, row)
 
@@ -151,6 +165,8 @@ class SessionTracker:
         if row is None:
             return False
         row.is_reported = True
+        if row.contact_ms is None or heard_ms > row.contact_ms:
+            row.contact_ms = heard_ms
         heard = heard_ms - self._shift_ms
         if heard > row.heard_ms:
             row.heard_ms = heard

@@ -484,6 +484,17 @@ def test_why_session_shows_the_timeline_and_ephemerals_of_an_expired_session() -
     ]
 
 
+def test_why_session_says_that_a_new_leader_never_heard_from_the_session() -> None:
+    cluster = CommandCluster({})
+    session = cluster.server.client().conn.session
+    cluster.expire(session, last_heard_ms=32_000, leader=2, unheard_since="election")
+
+    assert _run(cluster, "why-session", hex(session)).stdout.splitlines()[1:3] == [
+        "  silent    for at least 32.0 s before it ended",
+        "  heard     last at an unknown time: the new leader never heard from it",
+    ]
+
+
 def test_why_session_lists_the_ephemerals_of_an_open_session() -> None:
     """A long list is truncated, and unreadable znodes are only counted."""
     cluster = CommandCluster({"/e": b""})

@@ -69,6 +69,27 @@ def test_an_expiry_carries_the_session_generation_and_the_reason() -> None:
     }
 
 
+@pytest.mark.parametrize(("is_new_leader", "since"), [(True, "election"), (False, "stall")])
+def test_an_expiry_says_that_the_leader_never_heard_from_the_session(is_new_leader, since) -> None:
+    policy = ExpiryPolicy(leader=3)
+    policy.activate([7], {7: (4, 1_000)}.get, 0, is_new_leader=is_new_leader)
+    run(policy, 0, 2_900)
+    (expiry,) = policy.check(3_000)
+    assert (expiry.reason["unheard_since"], expiry.reason["last_heard_ms"]) == (since, 3_000)
+
+
+@pytest.mark.parametrize("ago_ms", [0, 700])
+def test_neither_an_election_nor_a_pause_moves_the_reported_last_contact(ago_ms) -> None:
+    """The older heartbeat reached its server before the election."""
+    policy = ExpiryPolicy(leader=3)
+    policy.activate([7], {7: (4, 1_000)}.get, 0)
+    policy.record_heartbeats([(7, ago_ms)], 0)
+    run(policy, 5_000, 7_900)
+    (expiry,) = policy.check(8_000)
+    assert expiry.reason["last_heard_ms"] == 8_000 + ago_ms
+    assert "unheard_since" not in expiry.reason
+
+
 def test_the_timeout_counts_from_when_the_gateway_received_the_heartbeat() -> None:
     """The time that a heartbeat waits for its batch does not extend the session."""
     policy = active()

@@ -13,6 +13,10 @@ _HOW: Final = {
     "expired": "expired",
     "all ended": "was ended by a cluster restore",
 }
+_UNHEARD: Final = {
+    "election": "the new leader never heard from it",
+    "stall": "the leader stalled, and never heard from it afterwards",
+}
 
 
 def explain_session(session: int, found: dict[str, Any]) -> list[str]:
@@ -46,7 +50,10 @@ def _ended_fields(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tup
     if "takeover_ms" in reason:
         yield "cause", f"the client closed its connection to server {reason['server']}, or crashed"
         yield "takeover", f"it did not reconnect within {output.elapsed(reason['takeover_ms'])}"
-    if "last_heard_ms" in reason:
+    if why := _UNHEARD.get(reason.get("unheard_since", "")):
+        yield "silent", f"for at least {output.elapsed(reason['last_heard_ms'])} before it ended"
+        yield "heard", f"last at an unknown time: {why}"
+    elif "last_heard_ms" in reason:
         yield "silent", f"for {output.elapsed(reason['last_heard_ms'])} before it ended"
     yield from _timeout(found)
     if reason.get("leader"):

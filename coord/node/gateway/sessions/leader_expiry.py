@@ -59,6 +59,8 @@ class LeaderExpiry:
         self._scheduler = context.scheduler
         self._rounds = context.rounds
         self._policy = ExpiryPolicy(context.settings.raft.id, context.settings.grace_ms)
+        self._term = Term(0)
+        """The term in which the policy was last activated."""
         self._scan: set[int] | None = None
         """The sessions whose expiry entries ``_search`` has found so far, or None if no search is
         in progress."""
@@ -221,7 +223,9 @@ class LeaderExpiry:
         """Activate the policy, which gives every session its full timeout again."""
         if not self._policy.is_active:
             sessions = self._store.machine.sessions.rows
-            self._policy.activate(sessions, self.lookup, self._clock.monotonic_ms())
+            now_ms, term = self._clock.monotonic_ms(), self._driver.raft.term
+            self._policy.activate(sessions, self.lookup, now_ms, is_new_leader=term != self._term)
+            self._term = term
             self.has_more = self.has_more or self._policy.is_loading
 
     def lookup(self, session: int) -> tuple[int, int] | None:
