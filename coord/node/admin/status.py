@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member as this server sees it. ``lag`` is in entries, and only the leader knows it."""
+    """A member as this server sees it. ``lag`` is in entries. Only the leader knows it, and not
+    for a member that has been out of contact since the election."""
 
     id: int
     role: str
@@ -296,8 +297,12 @@ def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, 
     # a snapshot precedes the log. Counting from 0 could give a huge lag, because log indexes can
     # start near 10**15 after an import or a restore.
     before_snapshot = max(0, node.store.log.first_index() - 2)
-    matches = {follower.id: follower.match or before_snapshot for follower in progress}
     silent = {follower.id for follower in progress if not follower.recently_active}
+    matches = {
+        follower.id: follower.match or before_snapshot
+        for follower in progress
+        if follower.match or (node.is_linked(follower.id) and follower.id not in silent)
+    }
     return tuple(
         MemberStatus(
             id=int(member.id),
