@@ -13,8 +13,8 @@ from coord.model import fault_tolerance
 from coord.model import requests as rq
 from coord.model.errors import MembershipError
 from coord.model.fault_tolerance import Effect, Seat, Strength
-from coord.node.access import ELECTION_REASONS
 from coord.raft.types import Member
+from coord.server.http.api.leaders import merged_leaders
 from coord.server.http.common.params import member
 from coord.server.http.common.schemas import (
     COUNT,
@@ -35,7 +35,6 @@ from coord.server.http.context.calls import Call, Endpoint
 from coord.server.http.context.rights import require_operator
 from coord.tls.expiry import expiry_warnings
 
-LEADERS_LISTED_MAX: Final = 64
 _EFFECTS: Final[dict[str, Callable[[Sequence[Seat], int], Effect]]] = {
     "add": fault_tolerance.added,
     "promote": fault_tolerance.promoted,
@@ -57,6 +56,7 @@ async def cluster(call: Call) -> web.StreamResponse:
     seats = _seats(statuses)
     ready = {seat.id for seat in seats if seat.ready}
     today = {int(it.id): it for it in node.members}
+    leaders = {server: it.get("leaders") or () for server, it in statuses.items()}
     return answer({
         "node": int(node.id),
         "cluster": own["cluster"],
@@ -89,7 +89,7 @@ async def cluster(call: Call) -> web.StreamResponse:
             ],
         },
         "digests_agree": _digests_agree(list(statuses.values())),
-        "leaders": _leaders(list(statuses.values())),
+        "leaders": merged_leaders(leaders, len(today)),
     })  # fmt: skip
 
 
@@ -147,25 +147,6 @@ def _digests_agree(statuses: Sequence[dict[str, Any]]) -> bool | None:
     if reported < 2 or len(by_revision) == reported:
         return None
     return all(len(values) == 1 for values in by_revision.values())
-
-
-def _leaders(statuses: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the leaders of recent terms, newest first, merged from the members' reports."""
-    best: dict[int, dict[str, Any]] = {}
-    for status in statuses:
-        for record in status.get("leaders") or ():
-            known = best.get(record["term"])
-            if known is None or _rank(record) < _rank(known):
-                best[record["term"]] = dict(record)
-    return [best[term] for term in sorted(best, reverse=True)][:LEADERS_LISTED_MAX]
-
-
-def _rank(record: dict[str, Any]) -> tuple[int, int]:
-    reason = record["reason"]
-    return (
-        ELECTION_REASONS.index(reason) if reason in ELECTION_REASONS else len(ELECTION_REASONS),
-        record["since_ms"],
-    )
 
 
 def _strength_fields(strength: Strength) -> dict[str, Any]:
@@ -282,7 +263,9 @@ ENDPOINTS: Final = (
             "leaders": array(LEADER),
         }),
         notes="`cluster` is the cluster's id, and `cluster_name` is the setting `cluster.name`."
-        " `history` gives the oldest revision that you can read, and its time.",
+        " `history` gives the oldest revision that you can read, and its time. A member's `lag` is"
+        " null if the leader has had no contact with it. If a leader is not `dated`, it was elected"
+        " at an unknown time before `since_ms`.",
     ),
     Endpoint(
         "POST",

@@ -171,7 +171,7 @@ class Look:
                     room = DECODED_BYTES
                 room -= ENTRY_BYTES + (len(data) >> 3)
                 instance = _instance(path, name, data, drained)
-                service["members"].append({**entry_of(name, data, stat), "instance": instance})
+                service["members"].append({**self.entry(name, data, stat), "instance": instance})
 
     def describe(self, path: str) -> Steps[dict[str, Any] | None]:
         """Describe the recipe at a path; None if it is missing, unreadable or of another kind."""
@@ -223,7 +223,7 @@ class Look:
         entries = []
         for name in queue[: WAITERS_LISTED_MAX + 1]:
             if child := (yield from self.child(path, name)):
-                entries.append(entry_of(*child))  # noqa: PERF401 - a comprehension cannot pause
+                entries.append(self.entry(*child))  # noqa: PERF401 - a comprehension cannot pause
         # Exclude the holder, and stray persistent znodes, whose session is 0.
         not_waiting = {0, holder["session"] if holder else 0}
         waiters = [it for it in entries if it["session"] not in not_waiting]
@@ -292,14 +292,16 @@ class Look:
             **value_fields(data),
         }
 
-
-def entry_of(name: str, data: bytes, stat: Stat) -> dict[str, Any]:
-    return {
-        "name": name,
-        "session": stat.ephemeral_owner,
-        "since_ms": stat.ctime_ms,
-        **value_fields(data),
-    }
+    def entry(self, name: str, data: bytes, stat: Stat) -> dict[str, Any]:
+        """Describe a contender or a member."""
+        row = self._node.sessions.get(stat.ephemeral_owner)
+        return {
+            "name": name,
+            "session": stat.ephemeral_owner,
+            "client": row.client if row else "",
+            "since_ms": stat.ctime_ms,
+            **value_fields(data),
+        }
 
 
 def _instance(path: str, name: str, data: bytes, drained: set[str]) -> dict[str, Any] | None:
@@ -454,7 +456,13 @@ async def leave_service(call: Call) -> web.StreamResponse:
 
 # --- endpoints ----------------------------------------------------------------------------------
 
-ENTRY: Final = {"name": TEXT, "session": SESSION_ID, "since_ms": MILLISECONDS, **VALUE}
+ENTRY: Final = {
+    "name": TEXT,
+    "session": SESSION_ID,
+    "client": TEXT,
+    "since_ms": MILLISECONDS,
+    **VALUE,
+}
 _HOLDER: Final = obj({
     "session": SESSION_ID,
     "address": TEXT,

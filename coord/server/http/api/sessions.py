@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import asdict
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final
@@ -9,13 +10,14 @@ from typing import TYPE_CHECKING, Any, Final
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.errors import BadArgumentsError, NoNodeError
+from coord.model.errors import BadArgumentsError, CoordError, NoNodeError
 from coord.model.limits import (
     EPHEMERALS_LISTED_MAX,
     RESULTS_AFTER_END_MS,
     SESSION_ID_MAX,
     SESSION_TIMEOUT_MS,
 )
+from coord.server.http.api.leaders import Record, merged_leaders
 from coord.server.http.common.params import SESSION, handle_of, member
 from coord.server.http.common.schemas import (
     COUNT,
@@ -141,7 +143,7 @@ async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
     return {
         **_open_fields(call, row),
         "attaches": [_attach(*each) for each in row.info.details.attaches],
-        "leaders": _leaders_since(call, row.info.details.opened_wall_ms),
+        "leaders": await _leaders_since(call, row.info.details.opened_wall_ms),
         "ephemerals": paths,
         "ephemeral_count": row.ephemerals,
         **await _watched(call, conn),
@@ -156,13 +158,22 @@ async def _watched(call: Call, conn: Connection | None) -> dict[str, Any]:
     return {"watches": shown, "watch_count": len(paths)}
 
 
-def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> list[dict[str, Any]]:
-    """Return the leader changes that this server remembers from a session's lifetime. A leader
-    change can delay the session's expiry."""
+async def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> list[Record]:
+    """Return the leader changes that are known to lie in a session's lifetime, oldest first. A
+    leader change can delay the session's expiry."""
+    own = [asdict(it) for it in call.node.leader_history()]
+    if own and own[-1]["since_ms"] <= opened_ms:
+        return []
+    statuses = {}
+    with suppress(CoordError):  # The request may name the ended session as its own.
+        async with call.caller() as caller:
+            statuses = await call.services.member_statuses.statuses(caller)
+    reports = {server: it.get("leaders") or () for server, it in statuses.items()}
+    found = merged_leaders(reports | {int(call.node.id): own}, len(call.node.members))
     return [
-        asdict(it)
-        for it in call.node.leader_history()
-        if opened_ms < it.since_ms and (ended_ms is None or it.since_ms <= ended_ms)
+        it
+        for it in reversed(found)
+        if it["dated"] and opened_ms < it["since_ms"] <= (ended_ms or it["since_ms"])
     ]
 
 
@@ -172,6 +183,7 @@ def _attach(revision: int, wall_ms: int, address: str) -> dict[str, Any]:
 
 async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
     reason = found["reason"]
+    silent_ms, since = reason.get("last_heard_ms"), reason.get("unheard_since")
     owned = found["ephemerals"][:EPHEMERALS_LISTED_MAX]
     return {
         "session": found["session"],
@@ -183,7 +195,8 @@ async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
         "ended_ms": found["ended_wall_ms"],
         "reason": {
             "kind": reason["kind"],
-            "last_heard_ms": reason.get("last_heard_ms"),
+            "last_heard_ms": None if since else silent_ms,
+            "unheard": {"since": since, "at_least_ms": silent_ms} if since else None,
             "leader": reason.get("leader"),
             "takeover_ms": reason.get("takeover_ms"),
             "pauses": [
@@ -192,7 +205,7 @@ async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
             ],
         },
         "attaches": [_attach(*each) for each in found["attaches"]],
-        "leaders": _leaders_since(call, found["opened_wall_ms"], found["ended_wall_ms"]),
+        "leaders": await _leaders_since(call, found["opened_wall_ms"], found["ended_wall_ms"]),
         "ephemerals": await rights.listed(call, lambda view: view.listable(owned)),
         "ephemeral_count": len(found["ephemerals"]),
     }
@@ -263,6 +276,7 @@ _ATTACH: Final = obj({"revision": REVISION, "wall_ms": MILLISECONDS, "address": 
 _REASON: Final = obj({
     "kind": TEXT,
     "last_heard_ms": or_null(INTEGER),
+    "unheard": or_null(obj({"since": one_of("election", "stall"), "at_least_ms": INTEGER})),
     "leader": or_null(INTEGER),
     "takeover_ms": or_null(INTEGER),
     "pauses": array(obj({"ago_ms": INTEGER, "lasted_ms": INTEGER})),
@@ -335,7 +349,9 @@ ENDPOINTS: Final = (
         " ZooKeeper keeps its 64-bit id, which parsers such as `JSON.parse` round. Other ids,"
         " revisions and fencing tokens are below 2^53. The id exceeds `int64` if its ZooKeeper"
         " server had an id above 127. With the header `Coord-Session-Ids: signed`, every route"
-        " returns such an id as the negative integer with the same bits. Requests take both forms.",
+        " returns such an id as the negative integer with the same bits. Requests take both forms."
+        " If the leader never heard from an expired session after its election or a stall,"
+        " `unheard` says so, and `last_heard_ms` is null.",
     ),
     Endpoint(
         "POST",

@@ -24,7 +24,6 @@ from coord.server.http.api.recipes import (
     WAITERS_LISTED_MAX,
     Kind,
     Look,
-    entry_of,
     read_endpoints,
 )
 from coord.server.http.common.schemas import COUNT, INTEGER, PATH, array, obj, one_of, or_null
@@ -69,7 +68,7 @@ def _entries(
     for name in names[:WAITERS_LISTED_MAX]:
         if child := (yield from look.child(path, name)):
             side = "read" if name.startswith(READER) else "write"
-            entries.append({**entry_of(*child), "side": side if permits is None else None})
+            entries.append({**look.entry(*child), "side": side if permits is None else None})
     return entries
 
 

@@ -79,6 +79,7 @@ LEADER: Final[Schema] = obj({
     "leader": COUNT,
     "since_ms": MILLISECONDS,
     "reason": TEXT,
+    "dated": FLAG,
 })  # fmt: skip
 
 COMPONENTS: Final[dict[str, Schema]] = {

@@ -10,7 +10,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.histogram import Histogram
 from coord.node.gateway.base.traffic import LATENCY_BOUNDS_MS
-from coord.server.http.api.cluster import _digests_agree, _leaders
+from coord.server.http.api.cluster import _digests_agree
+from coord.server.http.api.leaders import merged_leaders
 from tests.server.http.api.conftest import ANN, ROOT, Api
 
 
@@ -85,7 +86,7 @@ async def test_latency_samples_exclude_pings_and_admin_requests(api: Api) -> Non
 
 def status(**more: Any) -> dict[str, Any]:
     """The status of one member."""
-    return {"digest_alarm": False, "digest": None, "leaders": [], **more}
+    return {"digest_alarm": False, "digest": None, **more}
 
 
 @pytest.mark.parametrize(
@@ -110,4 +111,15 @@ def test_leader_histories_are_merged_into_one_record_per_term_newest_first() -> 
     first = {"term": 1, "leader": 1, "since_ms": 10, "reason": "start"}
     seen = {"term": 2, "leader": 2, "since_ms": 20, "reason": "silent or handed over"}
     known = {"term": 2, "leader": 2, "since_ms": 21, "reason": "handed over"}
-    assert _leaders([status(leaders=[first, seen]), status(leaders=[known])]) == [known, first]
+    assert merged_leaders({1: [first, seen], 3: [known]}, 3) == [
+        {**known, "since_ms": 20, "dated": True},
+        {**first, "dated": True},
+    ]
+
+
+@pytest.mark.parametrize(("servers", "is_dated"), [([1], False), ([2], True), ([1, 3], True)])
+def test_a_server_that_found_a_leader_at_its_start_cannot_date_the_election_alone(
+    servers: list[int], is_dated: bool
+) -> None:
+    found = {"term": 2, "leader": 2, "since_ms": 20, "reason": "start"}
+    assert merged_leaders({it: [found] for it in servers}, 3) == [{**found, "dated": is_dated}]

@@ -81,13 +81,15 @@ async def test_session_details_list_the_leader_changes_during_the_session(api: A
     history = api.single.node.leaders
     history.kept.append(Leadership(7, 2, opened["opened_ms"] + 1, SILENCE))
     later = {"term": 7, "leader": 2, "since_ms": opened["opened_ms"] + 1, "reason": SILENCE}
+    later["dated"] = True
     assert (await api.get(f"/v1/sessions/{session}"))["leaders"] == [later]
 
     await until(lambda: api.single.hands.wall_ms() > later["since_ms"])
     await api.ask("DELETE", f"/v1/sessions/{session}", headers=own)
     told = await api.get(f"/v1/sessions/{session}")
     history.kept.append(Leadership(8, 1, told["ended_ms"] + 1, SILENCE))
-    assert (await api.get(f"/v1/sessions/{session}"))["leaders"] == [later]
+    for headers in ({}, own):
+        assert (await api.get(f"/v1/sessions/{session}", headers=headers))["leaders"] == [later]
 
 
 async def test_using_a_session_requires_its_secret_and_the_user_who_opened_it(api: Api) -> None:
