@@ -68,6 +68,7 @@ def visit(chromium, server):
             headers = {"Content-Type": "application/json"}
             assert page.request.post(f"{server.url}/v1/login", data=login, headers=headers).ok
         page.goto(f"{server.url}/#/services")
+        page.locator("#topbar").get_by_text("live", exact=True).wait_for()
         page.get_by_text(re.compile("created with coord's recipes|update live")).wait_for()
         return page
 
@@ -216,12 +217,11 @@ def test_a_reader_is_offered_neither_drain_nor_requeue(visit, root):
         assert page.get_by_role("checkbox").count() == 0
 
 
-def test_an_anonymous_user_whose_drain_is_refused_can_sign_in_and_retry(visit, root):
-    with instance(root, "a", acl=[Acl(1, "world", "anyone")]):
+def test_an_anonymous_user_must_sign_in_to_drain(visit, root):
+    """The ACL would allow the drain without a login."""
+    with instance(root, "a"):
         page = visit()
         press(page, "Drain a")
-        press(page, "Drain")
-        page.get_by_role("dialog").get_by_role("button", name="Sign in").click()
         page.get_by_label("User").fill("admin")
         page.get_by_label("Password").fill("secret")
         page.keyboard.press("Enter")
@@ -237,7 +237,7 @@ def test_a_drain_by_address_is_shown_on_the_matching_instance_and_can_be_undone(
         name = f"@{service.instance.endpoint}"
         root.create(f"/app/web/.drain-{name}")
         wait_until(lambda: not view.state.available)
-        page = visit()
+        page = visit("operator")
         page.get_by_text("draining", exact=True).wait_for()
         press(page, f"Undrain {name}")
         page.keyboard.press("Enter")
@@ -344,7 +344,7 @@ def test_a_scan_keeps_the_updates_that_arrive_meanwhile(visit, root):
         assert "new" in row(page, "/app/000").inner_text()
 
 
-def test_several_feed_resets_during_a_scan_cause_one_more_scan_after_it(visit, root):
+def test_several_reloads_during_a_scan_cause_one_more_scan_after_it(visit, root):
     many_locks(root, 1)
     page = visit("viewer")
     held = hold_back(page, "**/v1/locks?*")
@@ -353,7 +353,7 @@ def test_several_feed_resets_during_a_scan_cause_one_more_scan_after_it(visit, r
     first = next_of(page, held)
     for _ in range(3):
         page.evaluate(
-            'import("/page/js/app.js").then((it) => it.app.live.dispatchEvent(new Event("reset")))'
+            'import("/page/js/app.js").then((it) => it.app.dispatchEvent(new Event("reload")))'
         )
 
     first.continue_()
@@ -371,3 +371,12 @@ def test_a_lock_with_an_unreadable_holder_is_not_shown_as_free_until_released(vi
         row.get_by_text("hidden by your permissions").wait_for()
         assert "free" not in row.inner_text()
     row.get_by_text("free").wait_for()
+
+
+def test_signing_out_drops_what_only_the_user_may_read_even_if_the_reload_fails(visit, root):
+    root.create("/app/lock", MARKS["lock"])
+    page = visit("viewer")
+    page.route("**/v1/locks?*", lambda route: route.abort())
+    page.get_by_role("button", name=re.compile("viewer")).click()
+    page.get_by_text("could not be loaded", exact=True).wait_for()
+    assert row(page, "/app/lock").count() == 0

@@ -2,7 +2,7 @@
 
 import { clientOf } from "/page/js/clients.js";
 import { append, h, setAttributes } from "/page/js/dom.js";
-import { sessionName } from "/page/js/format.js";
+import { moment, sessionName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { address } from "/page/js/paths.js";
 
@@ -92,6 +92,11 @@ export function problemBox(problem, again) {
     h("p.grow", {}, problem.message),
     again ? h("button.small", { type: "button", onclick: again }, "Try again") : null,
   );
+}
+
+/** A `problemBox` for a failed reload, above the data that was read at `readMs`. */
+export function staleBox({ message }, readMs, again) {
+  return problemBox({ message: `${message.replace(/\.?$/, ".")} What follows is from ${moment(readMs)}.` }, again);
 }
 
 /** `headings` is [[text, class]]. Clicking a row calls its `open`, if any. Its `key` identifies it for `patch`. */

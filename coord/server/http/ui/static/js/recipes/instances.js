@@ -1,12 +1,14 @@
 // The Services panel, which lists and drains instances.
 
 import { app, toast } from "/page/js/app.js";
-import { withClientName } from "/page/js/clients.js";
 import { badge } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import { count, counted, decodedElement, namedText, pathElement, sessionName, shownName, when } from "/page/js/format.js";
+import { signIn } from "/page/js/login.js";
+import { ranked } from "/page/js/matching.js";
 import { escaped } from "/page/js/paths.js";
-import { openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { groupRows, openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { Visit } from "/page/js/visit.js";
 
 const INSTANCES_SHOWN = 12;
 /** Badge colours by status, in display order. A "member" is a group member without an instance record. */
@@ -17,15 +19,13 @@ export function servicesPanel(title, entries, { filter, expanded, allowed, toggl
   const rows = entries.flatMap((entry) => {
     const all = instanceRows({ ...entry, allowed: allowed.get(entry.path) }, filter, renew);
     const isOpen = expanded.has(entry.path);
-    const shown = (isOpen ? all : all.slice(0, INSTANCES_SHOWN)).map((make) => make());
+    const shown = (isOpen ? all : all.slice(0, INSTANCES_SHOWN)).map(({ name, make }) => [`/${name}`, make()]);
     const more = all.length > INSTANCES_SHOWN;
     const label = isOpen ? "Show fewer" : `Show ${count(all.length - INSTANCES_SHOWN)} more`;
     const button = rowButton(`more ${entry.path}`, label, null, () => toggle(entry.path));
-    if (more) shown.push([h("td", { colspan: 5 }, button)]);
-    if (!shown.length) shown.push([h("td.faint", { colspan: 5 }, "no instances")]);
-    const head = h("td", { rowspan: shown.length }, treeLink(entry.path), h("div.muted.small", {}, summary(entry)));
-    // The hidden cell keeps a row's second column from being styled as its first.
-    return shown.map((cells, at) => h("tr", {}, at ? h("td", { hidden: true }) : head, cells));
+    if (more) shown.push(["more", h("td", { colspan: 5 }, button)]);
+    if (!shown.length) shown.push(["none", h("td.faint", { colspan: 5 }, "no instances")]);
+    return groupRows(entry.path, [treeLink(entry.path), h("div.muted.small", {}, summary(entry))], shown);
   });
   return tablePanel(
     title,
@@ -45,7 +45,9 @@ export function servicesPanel(title, entries, { filter, expanded, allowed, toggl
 const isHealthy = (one) => one.instance?.status === "healthy";
 /** An operator drains an instance by its id, or together with all others at its address. */
 const drainNames = (id, instance) => (instance ? [id, `@${instance.endpoint}`] : [id]);
-const drainOf = (service, id, instance) => drainNames(id, instance).find((name) => service.drained.includes(name));
+const drainsOf = (service, id, instance) => drainNames(id, instance).filter((name) => service.drained.includes(name));
+const coveredBy = (service, name) => service.members.filter((one) => drainNames(one.name, one.instance).includes(name));
+const way = (id, name) => (name === id ? "its id" : "its address");
 
 function summary({ members: found, count: number }) {
   const healthy = found.filter(isHealthy).length;
@@ -54,10 +56,9 @@ function summary({ members: found, count: number }) {
   return number > found.length ? `${listed}, ${count(number - found.length)} not listed` : listed;
 }
 
-/** Returns one cell-building function per row, with the instances that need attention first. */
+/** Returns { name, make } per row, where `make` builds its cells. The closest matches come first, and then what needs attention. */
 function instanceRows(service, filter, renew) {
   const { path, members, drained } = service;
-  const found = members.filter((one) => filter.passesMember(path, one));
   const rank = (one) => Object.keys(TONES).indexOf(one.instance?.status ?? "member");
   const names = new Set(members.flatMap((one) => drainNames(one.name, one.instance)));
   const absent = (name) => [
@@ -65,24 +66,26 @@ function instanceRows(service, filter, renew) {
     h("td", { colspan: 3 }, badge("absent"), h("span.muted.small", {}, " drained by an operator")),
     drainCell(service, name, null, renew),
   ];
-  return [
-    ...found.sort((a, b) => rank(a) - rank(b)).map((one) => () => instanceCells(service, one, renew)),
-    ...drained.filter((name) => !names.has(name) && filter.passesMember(path, { name })).map((name) => () => absent(name)),
+  const rows = [
+    ...members.toSorted((a, b) => rank(a) - rank(b)).map((one) => ({ ...one, make: () => instanceCells(service, one, renew) })),
+    ...drained.filter((name) => !names.has(name)).map((name) => ({ name, make: () => absent(name) })),
   ];
+  return ranked(rows, (row) => filter.ofMember(path, row));
 }
 
 function instanceCells(service, one, renew) {
   const { name, instance } = one;
   const status = instance?.status ?? "member";
   const detail = instance ? instance.endpoint !== name && instance.endpoint : word(one);
+  const ways = drainsOf(service, name, instance).map((it) => way(name, it));
   const notes = [
-    drainOf(service, name, instance) && "by operator",
+    ways.length && "by operator",
+    ways.includes("its address") && `by ${ways.join(" and ")}`,
     status === "draining" && !instance.healthy && "unhealthy",
     instance?.backup && "backup",
   ].filter(Boolean);
-  const title = `session ${sessionName(one.session)}`;
+  const title = `session ${sessionName(one.session)}${one.client ? ` (${namedText(one.client)})` : ""}`;
   const first = h("td", { title }, h("bdi", {}, shownName(name)), decodedElement(name), detail ? h("span.muted", {}, " ", detail) : null);
-  if (one.session) withClientName(one.session, (client) => first.setAttribute("title", `${title} (${client})`));
   return [
     first,
     h("td", {}, badge(status, TONES[status]), " ", h("span.muted.small", {}, notes.join(", "))),
@@ -97,20 +100,21 @@ function instanceCells(service, one, renew) {
   ];
 }
 
-/** The Drain or Undrain cell. Only instances offer Drain, because draining other members has no effect. */
+/** A Drain button, or an Undrain button per drain. Draining a member that is not an instance has no effect. */
 function drainCell(service, id, instance, renew) {
-  const name = drainOf(service, id, instance) ?? id;
-  const isDrained = service.drained.includes(name);
-  if (!instance && !isDrained) return h("td");
-  if (!service.allowed.includes(isDrained ? "delete_children" : "create_children")) return h("td");
-  const [key, verb] = [`drain ${service.path}/${id}`, isDrained ? "Undrain" : "Drain"];
-  const label = `${verb} ${namedText(name)}`;
-  const dialog = isDrained ? undraining : draining;
-  const open = () => {
-    const options = { title: label, action: verb, ...dialog(service, name) };
-    openRowDialog(key, options, () => renew(service.path)).button.focus();
+  const drains = drainsOf(service, id, instance);
+  if (!instance && !drains.length) return h("td");
+  if (!service.allowed.includes(drains.length ? "delete_children" : "create_children")) return h("td");
+  const [verb, dialog] = drains.length ? ["Undrain", undraining] : ["Drain", draining];
+  const button = (name, at) => {
+    const label = `${verb} ${namedText(name)}`;
+    const open = () => {
+      if (!app.isSignedIn) return signIn();
+      openRowDialog({ title: label, action: verb, ...dialog(service, name) }, () => renew(service.path)).button.focus();
+    };
+    return rowButton(`drain ${at} ${service.path}/${id}`, name === id ? verb : `${verb} address`, label, open);
   };
-  return h("td", {}, rowButton(key, verb, label, open));
+  return h("td", {}, h("div.row-buttons", {}, (drains.length ? drains : [id]).map(button)));
 }
 
 const named = (service, name) => [h("b", {}, h("bdi", {}, shownName(name))), " of ", pathElement(service.path)];
@@ -132,11 +136,29 @@ function draining(service, name) {
 }
 
 function undraining(service, name) {
+  const effect = (one) => {
+    const other = drainsOf(service, one.name, one.instance).find((it) => it !== name);
+    const text = other
+      ? ` stays drained by ${way(one.name, other)}.`
+      : " gets requests again while it is healthy, unless it has asked to be drained itself.";
+    return h("li.wrap", {}, h("b", {}, h("bdi", {}, shownName(one.name))), text);
+  };
+  const covered = coveredBy(service, name);
+  const unlisted = service.count > service.members.length;
   return {
-    body: h("p.wrap", {}, named(service, name), " gets requests again while it is healthy, unless it has asked to be drained itself."),
+    body: [
+      h("p.wrap", {}, "This removes the drain of ", named(service, name), "."),
+      covered.length ? h("ul", {}, covered.map(effect)) : !unlisted && h("p", {}, "No registered instance is affected."),
+      unlisted && h("p.muted", {}, "It may also affect instances that are not listed."),
+    ],
     submit: async () => {
       const { changed } = await app.write("DELETE", `/v1/drains${escaped(service.path)}`, { query: { name } });
-      toast(changed ? `Undrained ${namedText(name)}.` : `${namedText(name)} was already undrained.`);
+      const done = changed ? `Removed the drain of ${namedText(name)}.` : `The drain of ${namedText(name)} was already removed.`;
+      // Only the present state shows the other drains, including those that instances asked for.
+      // The notification is due even if the dialog closes first.
+      const now = await new Visit().get(`/v1/services${escaped(service.path)}`).catch(() => ({ members: [] }));
+      const still = coveredBy(now, name).filter((one) => one.instance?.status === "draining");
+      toast(still.length ? `${done} Still draining: ${still.map((one) => namedText(one.name)).join(", ")}.` : done);
     },
   };
 }

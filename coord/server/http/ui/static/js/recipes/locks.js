@@ -1,25 +1,26 @@
 // The panels of elections, locks, semaphores and read-write locks.
 
-import { shortened, withClientName } from "/page/js/clients.js";
+import { shortened } from "/page/js/clients.js";
 import { badge, sessionLink } from "/page/js/controls.js";
-import { h, replace } from "/page/js/dom.js";
-import { count, counted, when } from "/page/js/format.js";
-import { treeLink, tablePanel, word } from "/page/js/recipes/parts.js";
+import { h } from "/page/js/dom.js";
+import { count, counted, sessionName, when } from "/page/js/format.js";
+import { address } from "/page/js/paths.js";
+import { rowButton, treeLink, tablePanel, word } from "/page/js/recipes/parts.js";
 
 const WAITERS_SHOWN = 12;
 
-export const electionsPanel = (title, entries) => holds(title, entries, ["leader", "no leader", "candidate"]);
-export const locksPanel = (title, entries) => holds(title, entries, ["held by", "free", "waiter"]);
+export const electionsPanel = (title, entries, options) => holds(title, entries, options, ["leader", "no leader", "candidate"]);
+export const locksPanel = (title, entries, options) => holds(title, entries, options, ["held by", "free", "waiter"]);
 
-export function sharedLocksPanel(title, entries) {
+export function sharedLocksPanel(title, entries, options) {
   const rows = entries.map((entry) =>
     h(
       "tr",
-      {},
+      { "data-key": entry.path },
       h("td", {}, treeLink(entry.path), h("div.muted.small", {}, sharedLockKind(entry.permits))),
       h("td", {}, usage(entry)),
-      h("td", {}, queue(entry.holders, entry.holding, "holder")),
-      h("td", {}, queue(entry.waiters, entry.waiting, "waiter")),
+      h("td", {}, queue(entry, options, entry.holders, entry.holding, "holder")),
+      h("td", {}, queue(entry, options, entry.waiters, entry.waiting, "waiter")),
     ),
   );
   const headings = [
@@ -39,11 +40,12 @@ function usage({ permits, holders, holding }) {
   return badge(counted(holding, holders[0].side === "read" ? "reader" : "writer"), tone);
 }
 
-function holds(title, entries, [verb, none, waiter]) {
-  const rows = entries.map(({ path, held, holder, waiters, waiting }) =>
-    h(
+function holds(title, entries, options, [verb, none, waiter]) {
+  const rows = entries.map((entry) => {
+    const { path, held, holder, waiters, waiting } = entry;
+    return h(
       "tr",
-      {},
+      { "data-key": path },
       h("td", {}, treeLink(path)),
       h(
         "td",
@@ -54,9 +56,9 @@ function holds(title, entries, [verb, none, waiter]) {
       ),
       h("td", {}, holder ? when(holder.since_ms) : ""),
       h("td.number.nowrap", {}, holder ? String(holder.token) : ""),
-      h("td", {}, queue(waiters, waiting, waiter)),
-    ),
-  );
+      h("td", {}, queue(entry, options, waiters, waiting, waiter)),
+    );
+  });
   return tablePanel(
     title,
     [
@@ -80,29 +82,35 @@ function holderOf(holder) {
   return [h("b", {}, value ?? client), " ", h("span.muted", {}, session, more)];
 }
 
-function waiterOf({ session }) {
-  const link = sessionLink(session, "session ");
-  link.title = link.textContent;
-  withClientName(session, (name) => replace(link, h("bdi", {}, name)));
-  return link;
+function waiterOf({ session, client }) {
+  const name = `session ${sessionName(session)}`;
+  return h("a.link.nowrap", { href: address("sessions", `/${sessionName(session)}`), title: name }, client ? h("bdi", {}, shortened(client)) : name);
 }
 
-function queue(waiters, waiting, waiter) {
+/** The first waiters, and those that the filter picks out, each with its place in the queue. */
+function queue(entry, { filter, expanded, toggle }, waiters, waiting, waiter) {
   if (!waiting) return h("span.faint", {}, "none");
-  const shown = waiters.slice(0, WAITERS_SHOWN);
+  const key = `${waiter} ${entry.path}`;
+  const isOpen = expanded.has(key);
+  const ofLock = filter.ofContender(entry, {});
+  const shown = [...waiters.entries()].filter(([at, one]) => isOpen || at < WAITERS_SHOWN || filter.ofContender(entry, one) > ofLock);
+  const label = isOpen ? "Show fewer" : `Show ${count(waiters.length - shown.length)} more`;
+  const hasButton = isOpen ? waiters.length > WAITERS_SHOWN : waiters.length > shown.length;
+  const unlisted = h("a.link", { href: address("tree", entry.path) }, count(waiting - waiters.length));
   return h(
     "ol.queue",
     { "aria-label": counted(waiting, waiter) },
-    shown.map((one, at) =>
+    shown.map(([at, one]) =>
       h(
         "li",
-        { title: one.name },
+        { title: [one.name, one.client].filter(Boolean).join(", "), "data-key": one.name },
         h("b", {}, at + 1),
         h("span.ellipsis", {}, word(one) ?? waiterOf(one)),
         one.side ? h("span.muted.nowrap", {}, one.side) : null,
       ),
     ),
-    waiting > shown.length ? h("li", {}, h("b", {}, "+"), count(waiting - shown.length)) : null,
+    hasButton && h("li.more", {}, rowButton(key, label, null, () => toggle(key))),
+    waiting > waiters.length && h("li", {}, h("b", {}, "+"), unlisted),
   );
 }
 

@@ -3,7 +3,8 @@
 import { badge, sessionLink } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import { age, count, counted, decodedElement, shownName } from "/page/js/format.js";
-import { rowButton, SHOWN_MAX, tablePanel, treeLink } from "/page/js/recipes/parts.js";
+import { ranked } from "/page/js/matching.js";
+import { groupRows, rowButton, SHOWN_MAX, tablePanel, treeLink } from "/page/js/recipes/parts.js";
 
 const FEW = 12;
 const NAMES = new Intl.Collator("en", { numeric: true });
@@ -17,21 +18,19 @@ export function partitionersPanel(title, entries, { filter, pages, turn }) {
     const { path, partitions, workers } = entry;
     // Sorting in place makes the next redraw of this entry cheap.
     partitions.sort((a, b) => Boolean(a.held) - Boolean(b.held) || NAMES.compare(a.name, b.name));
-    const found = filter.isEmpty ? partitions : partitions.filter((it) => filter.passesPartition(path, it));
+    const found = filter.isEmpty ? partitions : ranked(partitions, (it) => filter.ofPartition(path, it));
     const isOpen = pages.has(path);
     const page = Math.max(0, Math.min(pages.get(path) ?? 0, Math.ceil(found.length / SHOWN_MAX) - 1));
     const start = page * SHOWN_MAX;
     const end = Math.min(found.length, start + (isOpen ? SHOWN_MAX : FEW));
-    const button = (key, text, to, disabled = false) => [
-      Object.assign(rowButton(`${key} ${path}`, text, null, () => turn(path, to)), { disabled }),
-      " ",
-    ];
-    const wide = (...children) => [h("td", { colspan: 4 }, children)];
-    const named = workers.filter((it) => filter.passesMember(path, it));
+    const button = (key, text, to, disabled) => [rowButton(`${key} ${path}`, text, null, () => turn(path, to), disabled), " "];
+    const wide = (key, ...children) => [key, h("td", { colspan: 4 }, children)];
+    const named = workers.filter((it) => filter.ofMember(path, it));
     const shown = [
-      named.length && wide(shares(named, partitions)),
+      named.length && wide("workers", shares(named, partitions, (it) => filter.ofMember(path, it))),
       found.length > FEW &&
         wide(
+          "pages",
           isOpen ? button("more", "Show fewer", null) : button("more", "Show more", 0),
           isOpen && found.length > SHOWN_MAX && [
             button("previous", "Previous", page - 1, !page),
@@ -39,12 +38,10 @@ export function partitionersPanel(title, entries, { filter, pages, turn }) {
           ],
           h("span.muted.small", {}, `${count(start + 1)}–${count(end)} of ${count(found.length)}`),
         ),
-      ...found.slice(start, end).map(partitionCells),
-      !partitions.length && wide(h("span.faint", {}, absence(entry))),
+      ...found.slice(start, end).map((it) => [`/${it.name}`, partitionCells(it)]),
+      !partitions.length && wide("none", h("span.faint", {}, absence(entry))),
     ].filter(Boolean);
-    const head = h("td", { rowspan: shown.length }, treeLink(path), summary(entry));
-    // The hidden cell keeps a row's second column from being styled as its first.
-    return shown.map((cells, at) => h("tr", {}, at ? h("td", { hidden: true }) : head, cells));
+    return groupRows(path, [treeLink(path), summary(entry)], shown);
   });
   const headings = [
     ["Path", "w-25"],
@@ -72,16 +69,16 @@ function absence({ workers, complete }) {
   return workers.length ? "The workers list no partitions." : "The partitions are unknown until a worker joins.";
 }
 
-/** The workers with their numbers of partitions, unless owners are hidden. The idlest come first. */
-function shares(workers, partitions) {
+/** The workers with their numbers of partitions, unless owners are hidden. The closest matches, and then the idlest, come first. */
+function shares(workers, partitions, closeness) {
   const owned = new Map(workers.map((it) => [it.name, 0]));
   for (const { owner } of partitions) if (owned.has(owner?.name)) owned.set(owner.name, owned.get(owner.name) + 1);
   const isKnown = partitions.every((it) => it.owner || it.held === false);
   workers.sort((a, b) => owned.get(a.name) - owned.get(b.name) || NAMES.compare(a.name, b.name));
   const chip = ({ name }) =>
-    h("li", {}, h("bdi.ellipsis", {}, shownName(name)), isKnown && h("span.muted.nowrap", {}, `owns ${count(owned.get(name))}`));
+    h("li", { "data-key": name }, h("bdi.ellipsis", {}, shownName(name)), isKnown && h("span.muted.nowrap", {}, `owns ${count(owned.get(name))}`));
   const rest = workers.length > FEW && h("li", {}, `${count(workers.length - FEW)} more`);
-  return h("ul.queue.workers", { "aria-label": "Workers" }, workers.slice(0, FEW).map(chip), rest);
+  return h("ul.queue.workers", { "aria-label": "Workers" }, ranked(workers, closeness).slice(0, FEW).map(chip), rest);
 }
 
 function partitionCells({ name, held, owner }) {

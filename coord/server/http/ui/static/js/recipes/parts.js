@@ -1,11 +1,11 @@
 // Helpers for the panels of "Services and locks".
 
+import { Problem } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { panel } from "/page/js/controls.js";
 import { openDialog } from "/page/js/dialogs.js";
 import { h } from "/page/js/dom.js";
 import { count, pathElement, shownName } from "/page/js/format.js";
-import { signIn } from "/page/js/login.js";
 import { address } from "/page/js/paths.js";
 import { bytesOf, look } from "/page/js/values/detect.js";
 import { isGzip } from "/page/js/values/gzip.js";
@@ -38,33 +38,26 @@ export function tablePanel(title, headings, rows, shown) {
   );
 }
 
-/** A button that keeps the focus, by its `key`, when its row moves or is redrawn. */
-export function rowButton(key, text, label, onclick) {
-  return h("button.small", { type: "button", "data-key": key, "aria-label": label, onclick }, text);
+/** The rows of one recipe, given as [key, cells], beside a cell with `head` that spans them. */
+export function groupRows(path, head, rows) {
+  // The hidden cell keeps a row's second column from being styled as its first.
+  const first = (at) => (at ? h("td", { hidden: true }) : h("td", { rowspan: rows.length }, head));
+  return rows.map(([key, cells], at) => h("tr", { "data-key": JSON.stringify([path, key]) }, first(at), cells));
 }
 
-/** Focuses the button with this key or, if it is gone, the page. */
-export function focusRowButton(key) {
-  const buttons = [...document.querySelectorAll("button[data-key]")];
-  (buttons.find((it) => it.dataset.key === key) ?? document.getElementById("main")).focus({ preventScroll: true });
+/** A button in a row. It captures the pointer, so a press ends on it even if the row moves meanwhile. */
+export function rowButton(key, text, label, onclick, disabled = false) {
+  const onpointerdown = ({ currentTarget, pointerId }) => currentTarget.setPointerCapture(pointerId);
+  return h("button.small", { type: "button", "data-key": key, "aria-label": label, disabled, onclick, onpointerdown }, text);
 }
 
-/** Opens the dialog of a row's button, which an update may replace before the dialog closes. */
-export function openRowDialog(key, options, onClose) {
-  const signInInstead = () => {
-    opened.dialog.addEventListener("close", () => signIn());
-    opened.close();
+/** Opens the dialog of a row's button. Its action needs a login, which may end while it is open. */
+export function openRowDialog(options, onClose) {
+  const submit = (visit) => {
+    if (!app.isSignedIn) throw Object.assign(new Problem("Sign in to make this change."), { needsLogin: true });
+    return options.submit(visit);
   };
-  const submit = () =>
-    options.submit().catch((problem) => {
-      if (problem.status === 403 && !app.isSignedIn)
-        problem.remedy = [h("button.small", { type: "button", onclick: signInInstead }, "Sign in")];
-      throw problem;
-    });
   const opened = openDialog({ ...options, submit });
-  opened.dialog.addEventListener("close", () => {
-    focusRowButton(key);
-    onClose();
-  });
+  opened.dialog.addEventListener("close", onClose);
   return opened;
 }

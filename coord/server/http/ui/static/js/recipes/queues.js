@@ -3,8 +3,9 @@
 import { readActions } from "/page/js/actions.js";
 import { app, toast } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, patch } from "/page/js/dom.js";
 import { count, counted, namedText, when } from "/page/js/format.js";
+import { signIn } from "/page/js/login.js";
 import { address, escaped, join } from "/page/js/paths.js";
 import { openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
 
@@ -14,10 +15,10 @@ export function queuesPanel(title, entries, { renew }) {
   const figure = (number) => (number === null ? h("span.faint", {}, "no access") : count(number));
   const rows = entries.map(({ path, depth, claimed, dead }) => {
     const key = `letters ${path}`;
-    const open = () => new Letters(key, path, () => renew(path)).load();
+    const open = () => new Letters(path, () => renew(path)).load();
     return h(
       "tr",
-      {},
+      { "data-key": path },
       h("td", {}, treeLink(path)),
       h("td", {}, figure(depth)),
       h("td", {}, figure(claimed)),
@@ -35,14 +36,18 @@ export function queuesPanel(title, entries, { renew }) {
   return tablePanel(title, headings, rows, entries.length);
 }
 
+const loading = () => h("p.empty", { "aria-busy": "true" }, "Loading…");
+
 /** Shows one page of letters at a time. It does not update live, so rows stay put while the user chooses. */
 class Letters {
-  constructor(key, path, onClose) {
+  constructor(path, onClose) {
     this.path = path;
     this.url = `/v1/dead-letters${escaped(path)}`;
-    /** Name → checkbox, for the letters that are shown. */
-    this.boxes = new Map();
-    this.list = h("div.letters", {}, h("p.empty", { "aria-busy": "true" }, "Loading…"));
+    /** The page on display: the server's response, and the name after which it starts. */
+    this.page = { letters: [] };
+    /** The names of the selected letters. */
+    this.chosen = new Set();
+    this.list = h("div.letters", {}, loading());
     const options = {
       title: `Dead letters of ${namedText(path)}`,
       body: [h("p.muted", {}, "A requeued letter becomes a new item, which starts again at its first attempt."), this.list],
@@ -50,7 +55,15 @@ class Letters {
       size: "wide",
       submit: () => this.requeue(),
     };
-    const { dialog, visit, button } = openRowDialog(key, options, onClose);
+    const onLogin = () => {
+      patch(this.list, loading());
+      this.load(this.page.after);
+    };
+    app.addEventListener("login", onLogin);
+    const { dialog, visit, button } = openRowDialog(options, () => {
+      app.removeEventListener("login", onLogin);
+      onClose();
+    });
     Object.assign(this, { dialog, visit, button });
     button.hidden = true;
   }
@@ -59,24 +72,32 @@ class Letters {
     const visit = this.visit.begin("page");
     try {
       const [dead, items] = await readActions([join(this.path, "dead"), join(this.path, "items")], visit);
-      this.button.hidden = !dead.includes("delete_children") || !items.includes("create_children");
-      this.show(await visit.get(this.url, { limit: LETTERS_A_PAGE, after }), after);
+      this.button.hidden = !app.isSignedIn || !dead.includes("delete_children") || !items.includes("create_children");
+      this.page = { ...(await visit.get(this.url, { limit: LETTERS_A_PAGE, after })), after };
+      this.draw();
     } catch (problem) {
-      this.boxes.clear();
-      replace(this.list, problemBox(problem, () => this.load(after)));
+      this.page = { letters: [], after };
+      patch(this.list, problemBox(problem, () => this.load(after)));
     }
     (this.list.querySelector("input, button") ?? this.dialog.querySelector("button")).focus();
   }
 
-  show({ letters, next }, after) {
-    this.boxes = new Map(letters.map(({ name, id }) => [name, h("input", { type: "checkbox", "aria-label": `Select ${id}` })]));
-    const all = h("input", {
-      type: "checkbox",
-      onchange: () => this.boxes.forEach((box) => (box.checked = all.checked)),
-    });
+  /** A checkbox that selects the letters with these names. */
+  box(names, label) {
+    const onchange = ({ target }) => {
+      for (const name of names) this.chosen[target.checked ? "add" : "delete"](name);
+      this.draw();
+    };
+    return h("input", { type: "checkbox", "aria-label": label, checked: names.every((it) => this.chosen.has(it)), onchange });
+  }
+
+  draw() {
+    const { letters, next, after } = this.page;
+    const all = this.box(letters.map(({ name }) => name));
     const rows = letters.map((letter) => ({
+      key: letter.name,
       cells: [
-        !this.button.hidden && this.boxes.get(letter.name),
+        !this.button.hidden && this.box([letter.name], `Select ${letter.id}`),
         this.link(letter),
         word(letter) ?? h("span.faint", {}, "empty"),
         count(letter.attempts),
@@ -90,13 +111,14 @@ class Letters {
       ["Attempts"],
       ["Failed"],
     ];
-    const turn = (text, to) => h("button.small", { type: "button", onclick: () => this.load(to) }, text);
-    replace(
+    const turn = (text, to) => h("button.small", { type: "button", "data-key": text, onclick: () => this.load(to) }, text);
+    patch(
       this.list,
       h(
         "div.page-head",
         {},
         rows.length && !this.button.hidden ? h("label.choice", {}, all, `Select all ${count(rows.length)} shown`) : null,
+        !app.isSignedIn && h("button.small", { type: "button", onclick: () => signIn() }, "Sign in to requeue"),
         h("span.grow"),
         after ? turn("First page") : null,
         next ? turn("Next page", next) : null,
@@ -113,21 +135,25 @@ class Letters {
 
   /** Requeues the selected letters until the dialog closes. After an error, the rest stay selected. */
   async requeue() {
-    const chosen = [...this.boxes].filter(([, box]) => box.checked);
+    const chosen = this.page.letters.filter(({ name }) => this.chosen.has(name));
     if (!chosen.length) throw new Error("Select the letters to requeue.");
     let [requeued, gone] = [0, 0];
     try {
-      for (const [name, box] of chosen) {
+      for (const { name } of chosen) {
         if (!this.dialog.open) break;
         try {
           await app.write("POST", this.url, { body: { name } });
           requeued += 1;
         } catch (problem) {
+          if (problem.isUnknown) {
+            problem.message += " A letter that is still listed can safely be requeued again.";
+            this.load(this.page.after);
+          }
           if (!problem.isMissing) throw problem;
           gone += 1;
         }
-        this.boxes.delete(name);
-        box.closest("tr").remove();
+        this.page.letters = this.page.letters.filter((it) => it.name !== name);
+        this.draw();
       }
     } finally {
       if (requeued) toast(`Requeued ${counted(requeued, "dead letter")}.`);

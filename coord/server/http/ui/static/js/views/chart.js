@@ -52,7 +52,7 @@ export class Chart {
     );
     this.cursor = s("line.cursor", { y1: TOP, y2: HEIGHT - BOTTOM, visibility: "hidden" });
     this.plot.append(this.cursor);
-    this.point(null);
+    this.point(this.pointer);
   }
 
   x(at) {
@@ -128,6 +128,7 @@ export class Chart {
 
   /** Shows the sample under the pointer, or else the newest. */
   point(event) {
+    this.pointer = event;
     const last = this.samples.length - 1;
     let at = last;
     if (event) {

@@ -1,7 +1,7 @@
 // The Cluster view: health, leader history, performance charts and previews of membership changes.
 
 import { badge, panel, table } from "/page/js/controls.js";
-import { h } from "/page/js/dom.js";
+import { h, keep } from "/page/js/dom.js";
 import { bytes, count, duration, when, whyLeading } from "/page/js/format.js";
 import { historyReach } from "/page/js/history_reach.js";
 import { icon } from "/page/js/icons.js";
@@ -46,10 +46,6 @@ export class ClusterView extends PollingView {
     return { cluster, samples, ready };
   }
 
-  isBusy() {
-    return super.isBusy() || this.membership.element.contains(document.activeElement);
-  }
-
   draw({ cluster, samples, ready }) {
     const seconds = Math.round((samples.samples.length * samples.interval_ms) / 1000);
     requestAnimationFrame(() => {
@@ -63,20 +59,20 @@ export class ClusterView extends PollingView {
       `server ${cluster.node}, last ${duration(Math.max(1, seconds) * 1000)}`,
     );
     return [
-      headline(cluster, ready),
+      this.problem ? unknownHeadline() : headline(cluster, ready),
       ...findings(cluster.diagnosis),
       panel("Members", membersTable(cluster), digests(cluster)),
       panel("History", h("p.panel-body", {}, historyReach(cluster.history))),
       h(
         "div.columns",
         {},
-        panel("Throughput", this.throughput.element, span),
-        panel("Latency", this.latency.element, span.cloneNode(true)),
+        panel("Throughput", keep(this.throughput.element), span),
+        panel("Latency", keep(this.latency.element), span.cloneNode(true)),
       ),
       h(
         "div.columns",
         {},
-        panel("Membership change preview", this.membership.element),
+        panel("Membership change preview", keep(this.membership.element)),
         h(
           "div.stack",
           {},
@@ -96,6 +92,10 @@ async function readiness(visit) {
     if (problem.more?.checks) return problem.more;
     throw problem;
   }
+}
+
+function unknownHeadline() {
+  return h("div.page-head", {}, h("h1.headline", {}, h("span.dot"), "State unknown"));
 }
 
 function headline(cluster, ready) {
@@ -158,7 +158,7 @@ function membersTable(cluster) {
   return table(
     "Members",
     headings,
-    cluster.members.map((member) => ({ cells: memberCells(member, cluster) })),
+    cluster.members.map((member) => ({ key: member.id, cells: memberCells(member, cluster) })),
   );
 }
 
@@ -258,14 +258,14 @@ function leaders({ leaders: found, leader, term }) {
       found.map((one, at) =>
         h(
           at === 0 && one.leader === leader && one.term === term ? "li.is-now" : "li",
-          {},
+          { "data-key": one.term },
           h(
             "div",
             {},
             h("b", {}, one.leader ? `server ${one.leader}` : "none"),
             h("span.muted", {}, ` · term ${count(one.term)}`),
             ` · ${whyLeading(one.reason)}`,
-            h("div.small.muted", {}, when(one.since_ms)),
+            h("div.small.muted", {}, !one.dated && "at an unknown time before ", when(one.since_ms)),
           ),
         ),
       ),

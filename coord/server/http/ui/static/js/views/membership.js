@@ -2,7 +2,7 @@
 
 import { app } from "/page/js/app.js";
 import { badge } from "/page/js/controls.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, patch } from "/page/js/dom.js";
 import { icon } from "/page/js/icons.js";
 import { Visit } from "/page/js/visit.js";
 
@@ -65,17 +65,17 @@ export class Membership {
       add: waiting.length ? waiting.map(({ id }) => id) : [next],
     }[this.action.value];
     const chosen = this.member.value;
-    replace(
+    patch(
       this.member,
       candidates.map((id) =>
-        h("option", { value: id }, `server ${id}${id === this.cluster.leader ? " (leader)" : ""}`),
+        h("option", { value: id, "data-key": id }, `server ${id}${id === this.cluster.leader ? " (leader)" : ""}`),
       ),
     );
     if (candidates.map(String).includes(chosen)) this.member.value = chosen;
     this.member.disabled = !candidates.length;
     if (candidates.length) this.ask();
     else
-      replace(
+      patch(
         this.result,
         h("p.muted", {}, "There is no observer to promote. New members join as observers."),
       );
@@ -87,10 +87,11 @@ export class Membership {
     try {
       answer = await this.visit.begin("preview").wait(app.write("POST", "/v1/cluster/changes", { body: asked }));
     } catch (problem) {
-      replace(this.result, h("p.doubt", {}, problem.message));
+      if (!problem.status || problem.status >= 500) this.known = ""; // The next status asks again.
+      patch(this.result, h("p.doubt", {}, problem.message));
       return;
     }
-    replace(this.result, ...effect(answer));
+    patch(this.result, ...effect(answer));
   }
 }
 

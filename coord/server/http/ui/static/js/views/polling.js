@@ -1,25 +1,35 @@
 // A view that reloads every few seconds while it is displayed. After a failed request, the previous
-// data stays on the screen.
+// data stays on the screen, marked as stale.
 
-import { problemBox } from "/page/js/controls.js";
-import { h, keepFocus, replace } from "/page/js/dom.js";
+import { app } from "/page/js/app.js";
+import { problemBox, staleBox } from "/page/js/controls.js";
+import { h, patch } from "/page/js/dom.js";
 
 export class PollingView {
   constructor(title, everyMs) {
     this.title = title;
     this.everyMs = everyMs;
-    this.answer = null;
     this.element = h("div.page", { tabindex: 0, role: "region", "aria-label": title });
     /** The part that is redrawn. */
     this.body = this.element;
+    app.addEventListener("login", () => this.forget());
+    app.addEventListener("reload", () => this.visit.isOver || this.refresh());
   }
 
   show(target, visit) {
+    const isNew = visit !== this.visit;
     this.target = target;
     this.visit = visit;
     document.title = `${this.title} · coord`;
-    if (this.answer === null) replace(this.body, h("p.empty", { "aria-busy": "true" }, "Loading…"));
+    if (isNew) this.forget();
+    else this.render();
     return this.refresh();
+  }
+
+  /** Drops the data of an earlier visit or another user. */
+  forget() {
+    this.answer = this.problem = null;
+    this.render();
   }
 
   async refresh() {
@@ -27,12 +37,13 @@ export class PollingView {
     const began = performance.now();
     try {
       this.answer = await visit.wait(this.ask(this.target, visit));
+      this.answeredMs = Date.now();
       this.problem = null;
     } catch (problem) {
       this.problem = problem;
+      if ([401, 403].includes(problem.status)) this.answer = null;
     }
-    // A redraw would disturb a text selection or a focused form.
-    if (!this.isBusy()) this.render();
+    this.render();
     this.refreshLater(visit, this.restAfter(performance.now() - began));
   }
 
@@ -47,25 +58,14 @@ export class PollingView {
     this.refresh();
   }
 
-  isBusy() {
-    const selection = document.getSelection();
-    return !selection.isCollapsed && this.element.contains(selection.anchorNode);
-  }
-
   render() {
-    const offsets = scrolled(this.element).map(([name, it]) => [name, it.scrollTop, it.scrollLeft]);
-    const problem = this.problem ? problemBox(this.problem, () => this.refresh()) : null;
-    keepFocus(this.body, () =>
-      replace(this.body, problem, ...(this.answer === null ? [] : this.draw(this.answer))),
-    );
-    const drawn = new Map(scrolled(this.element));
-    for (const [name, top, left] of offsets) drawn.get(name)?.scrollTo(left, top);
+    const { answer, problem } = this;
+    const again = () => this.refresh();
+    if (answer === null) {
+      patch(this.body, problem ? problemBox(problem, again) : h("p.empty", { "aria-busy": "true" }, "Loading…"));
+      return;
+    }
+    const content = h(problem ? "div.stack.is-stale" : "div.stack", {}, this.draw(answer));
+    patch(this.body, problem && staleBox(problem, this.answeredMs, again), content);
   }
-}
-
-/** The scrollable elements as [name, element], with names that stay the same across redraws. */
-function scrolled(root) {
-  const within = [...root.querySelectorAll(".tall, .table-wrap")];
-  const nameOf = (it) => `${it.closest("section")?.getAttribute("aria-label")} ${it.className}`;
-  return [["", root], ...within.map((it) => [nameOf(it), it])];
 }

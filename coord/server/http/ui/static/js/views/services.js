@@ -2,15 +2,16 @@
 
 import { readActions } from "/page/js/actions.js";
 import { app } from "/page/js/app.js";
-import { empty, panel } from "/page/js/controls.js";
-import { debounced, h, keepFocus, replace, setText } from "/page/js/dom.js";
-import { count } from "/page/js/format.js";
+import { empty, panel, problemBox, staleBox } from "/page/js/controls.js";
+import { debounced, h, patch, replace, setText } from "/page/js/dom.js";
+import { age, count } from "/page/js/format.js";
+import { ranked } from "/page/js/matching.js";
 import { escaped, join } from "/page/js/paths.js";
 import { Filter } from "/page/js/recipes/filter.js";
 import { servicesPanel } from "/page/js/recipes/instances.js";
 import { electionsPanel, locksPanel, sharedLocksPanel } from "/page/js/recipes/locks.js";
 import { partitionersPanel } from "/page/js/recipes/partitioners.js";
-import { focusRowButton, SHOWN_MAX } from "/page/js/recipes/parts.js";
+import { SHOWN_MAX } from "/page/js/recipes/parts.js";
 import { queuesPanel } from "/page/js/recipes/queues.js";
 
 /** Each recipe kind's title and panel, by endpoint name. */
@@ -25,6 +26,7 @@ const KINDS = {
 const PAGE = 100;
 const PAUSE_MS = 250;
 const RETRY_MS = 2000;
+const RESCAN_MS = 5000;
 /** The server's limit on the directories of one stream. */
 const FOLLOWED_MAX = 200;
 
@@ -44,86 +46,118 @@ export class ServicesView {
       placeholder: "Filter by path, name, tag or status",
       oninput: debounced(PAUSE_MS, () => this.setFilter(input.value)),
     });
+    this.scanned = h("span.muted.small");
     this.body = h("div.stack");
     replace(
       this.element,
-      h("div.page-head.filtered", {}, h("h1", {}, "Services and locks"), this.summary, h("span.grow"), input, this.again),
+      h("div.page-head.filtered", {}, h("h1", {}, "Services and locks"), this.summary, this.scanned, h("span.grow"), input, this.again),
       this.body,
       h("p.muted.small", {}, "Recipes, holders and members that you cannot read are left out."),
     );
-    /** Kind → path → entry. */
-    this.found = new Map(Object.keys(KINDS).map((kind) => [kind, new Map()]));
-    /** Whether the last scan found every recipe. */
-    this.isComplete = false;
-    /** The errors of the last scan and update, if any. */
-    this.scanProblem = this.renewProblem = null;
-    this.followed = [];
-    this.changed = new Set();
+    /** The paths of the expanded services, and the keys of the expanded queues of waiters. */
     this.expanded = new Set();
     /** By path, the page that each expanded partitioner shows. */
     this.pages = new Map();
-    /** By path, the actions that the user may take on each service. */
-    this.allowed = new Map();
     this.renewSoon = debounced(PAUSE_MS, () => this.renew());
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(Object.keys(detail.dirs)));
-    app.live.addEventListener("reset", () => this.onReset());
-    app.addEventListener("login", () => this.isShown && this.scan());
+    app.live.addEventListener("open", () => this.onFeedOpen());
+    app.addEventListener("login", () => this.forget());
+    app.addEventListener("reload", () => this.reload());
   }
 
   get isShown() {
-    return !this.visit.isOver;
+    return !this.viewVisit.isOver;
   }
 
   async show(_target, visit) {
-    if (visit !== this.visit) this.isRenewing = false;
-    this.visit = visit;
     document.title = "Services and locks · coord";
+    if (visit !== this.viewVisit) {
+      this.viewVisit = visit;
+      this.forget();
+    }
     await this.scan();
+  }
+
+  /** Drops the data of an earlier visit or another user, and the requests that would bring more. */
+  forget() {
+    this.visit = this.viewVisit.begin("data");
+    /** Kind → path → entry. */
+    this.found = new Map(Object.keys(KINDS).map((kind) => [kind, new Map()]));
+    /** By kind, when its last successful scan began, and the error of a later one. */
+    this.scannedMs = new Map();
+    this.problems = new Map();
+    /** By path, the actions that the user may take on each service. */
+    this.allowed = new Map();
+    /** Whether the last scan found every recipe. */
+    this.isComplete = false;
+    this.isScanning = this.isRenewing = false;
+    this.renewProblem = null;
+    this.changed = new Set();
+    this.followed = [];
+    /** By kind, the paths that were updated while a scan waited for its latest page. */
+    this.updated = {};
+    /** The directories that the feed is about to follow, and its position before they were read. */
+    this.joining = { directories: [] };
+    this.draw();
   }
 
   async scan() {
     const visit = this.visit.begin("scan");
-    this.again.disabled = true;
+    const { token } = app.live;
+    this.isScanning = true;
     this.isComplete = this.isOutdated = false;
-    const ends = await Promise.allSettled(Object.keys(KINDS).map((kind) => this.scanKind(kind, visit)));
-    this.isComplete = ends.every((it) => it.value);
-    this.scanProblem = ends.find((it) => it.reason)?.reason;
-    this.again.disabled = false;
-    this.follow();
+    this.draw();
+    const ends = await Promise.all(
+      Object.keys(KINDS).map((kind) =>
+        this.scanKind(kind, visit).catch((problem) => {
+          this.problems.set(kind, problem);
+          if ([401, 403].includes(problem.status)) this.found.get(kind).clear();
+          this.draw();
+        }),
+      ),
+    );
+    this.isComplete = ends.every(Boolean);
+    this.isScanning = false;
+    this.follow(token);
     this.draw();
     this.onChanges([]);
-    if (this.isOutdated) this.onReset();
+    if (this.isOutdated) this.scan();
+    else if (this.problems.size) visit.sleep(RESCAN_MS).then(() => this.scan());
   }
 
   /** Scans for one kind of recipe, page by page. Returns whether it reached the end. */
   async scanKind(kind, visit) {
     const seen = [];
     const only = kind === "services" ? { partitioners: "false" } : {};
+    const began = Date.now();
     let after;
-    let passed = 0;
     do {
+      const updated = (this.updated[kind] = new Set());
       const page = await visit.get(`/v1/${kind}`, { limit: PAGE, after, ...only });
       const services = page.services?.map((it) => it.path) ?? [];
       for (const [at, actions] of (await readActions(services, visit)).entries()) this.allowed.set(services[at], actions);
       for (const entry of page[kind.replace("-", "_")]) {
         seen.push(entry.path);
+        // An update that arrived meanwhile may be newer than this page.
+        if (updated.has(entry.path)) this.changed.add(entry.path);
         this.found.get(kind).set(entry.path, entry);
-        if (this.filter.passes(entry)) passed += 1;
       }
       after = page.more ? page.next : undefined;
-      if (after !== undefined) setText(this.summary, "scanning the tree…");
       this.draw();
-    } while (after !== undefined && passed < SHOWN_MAX);
+      // The closest match of a filter can be on any page.
+    } while (after !== undefined && (!this.filter.isEmpty || seen.length < SHOWN_MAX));
     // An entry may have been updated or deleted since its page arrived.
     const entries = this.found.get(kind);
     this.found.set(kind, new Map(seen.filter((path) => entries.has(path)).map((path) => [path, entries.get(path)])));
+    this.problems.delete(kind);
+    this.scannedMs.set(kind, began);
     return after === undefined;
   }
 
-  /** Rescans once any running scan ends, because restarting it on every reset might never finish. */
-  onReset() {
+  /** Rescans once any running scan ends, because restarting it every time might never finish. */
+  reload() {
     if (!this.isShown) return;
-    if (this.again.disabled) this.isOutdated = true;
+    if (this.isScanning) this.isOutdated = true;
     else this.scan();
   }
 
@@ -139,7 +173,7 @@ export class ServicesView {
   }
 
   shown(kind) {
-    return [...this.found.get(kind).values()].filter((it) => this.filter.passes(it)).slice(0, SHOWN_MAX);
+    return ranked([...this.found.get(kind).values()], (it) => this.filter.ofEntry(it)).slice(0, SHOWN_MAX);
   }
 
   shownPaths() {
@@ -159,11 +193,20 @@ export class ServicesView {
     return paths.flatMap((path) => this.directoriesOf(path)).every((it) => this.followed.includes(it));
   }
 
-  /** Subscribes to the recipes' changes, displayed ones first. */
-  follow() {
-    if (!this.isShown) return;
+  /** Subscribes to the recipes' changes, displayed ones first. They were read after the feed's `token`. */
+  follow(token) {
     const directories = [...this.shownPaths(), ...this.paths()].flatMap((path) => this.directoriesOf(path));
+    const before = this.followed;
     this.followed = app.live.follow([...new Set(directories)].slice(0, FOLLOWED_MAX));
+    const added = this.followed.filter((it) => !before.includes(it));
+    if (added.length) this.joining = { token: this.joining.token ?? token, directories: [...this.joining.directories, ...added] };
+  }
+
+  /** A new stream resumes where the old one stopped, which can be past a change of a new directory. */
+  onFeedOpen() {
+    const { token, directories } = this.joining;
+    this.joining = { directories: [] };
+    if (token && token !== app.live.token) this.onChanges(directories);
   }
 
   onChanges(directories) {
@@ -206,11 +249,13 @@ export class ServicesView {
       }
       this.found.get(kind).delete(path);
     }
+    this.updated[kind]?.add(path);
     return null;
   }
 
   status() {
-    if (this.scanProblem) return this.scanProblem.message;
+    if (this.problems.size) return "Some panels could not be loaded.";
+    if (this.isScanning || !this.scannedMs.size) return "scanning the tree…";
     if (this.renewProblem) return `Some rows are out of date: ${this.renewProblem.message}`;
     if (this.isFollowed(this.shownPaths())) return "created with coord's recipes";
     const live = this.shownPaths().filter((path) => this.isFollowed([path]));
@@ -230,7 +275,9 @@ export class ServicesView {
   }
 
   draw() {
-    if (!this.again.disabled) setText(this.summary, this.status());
+    setText(this.summary, this.status());
+    this.again.disabled = this.isScanning;
+    patch(this.scanned, this.scannedMs.size > 0 && ["scanned ", age(Math.min(...this.scannedMs.values()))]);
     const options = {
       filter: this.filter,
       expanded: this.expanded,
@@ -241,15 +288,20 @@ export class ServicesView {
       // The effect of an action must show even if the feed has no room for its recipe.
       renew: (path) => this.onChanges([path]),
     };
+    const isKnown = !this.isScanning && this.scannedMs.size > 0;
     const panels = Object.entries(KINDS).map(([kind, [title, make]]) => {
       const entries = this.shown(kind);
-      if (entries.length) return make(title, entries, options);
-      const absence = this.again.disabled ? "none so far" : "none";
-      return this.filter.isEmpty ? panel(title, null, h("span.muted.small", {}, absence)) : null;
+      const problem = this.problems.get(kind);
+      const content = entries.length > 0 && make(title, entries, options);
+      if (content) {
+        const readMs = this.scannedMs.get(kind);
+        content.classList.toggle("is-stale", Boolean(problem));
+        if (problem) content.firstChild.after(readMs ? staleBox(problem, readMs) : problemBox(problem));
+        return content;
+      }
+      if (problem) return panel(title, problemBox(problem), h("span.muted.small", {}, "could not be loaded"));
+      return this.filter.isEmpty && panel(title, null, h("span.muted.small", {}, isKnown ? "none" : "none so far"));
     });
-    // The focus must not pass to the button of another instance that has moved into the same place.
-    const { key } = document.activeElement.dataset;
-    keepFocus(this.body, () => replace(this.body, panels.some(Boolean) ? panels : empty("Nothing matches the filter.")));
-    if (key) focusRowButton(key);
+    patch(this.body, panels.some(Boolean) ? panels : empty(isKnown ? "Nothing matches the filter." : "No match so far."));
   }
 }
