@@ -2,12 +2,13 @@
 
 import { app, toast } from "/page/js/app.js";
 import { badge } from "/page/js/controls.js";
+import { openDialog } from "/page/js/dialogs.js";
 import { h } from "/page/js/dom.js";
 import { count, counted, decodedElement, namedText, pathElement, sessionName, shownName, when } from "/page/js/format.js";
 import { signIn } from "/page/js/login.js";
 import { ranked } from "/page/js/matching.js";
 import { escaped } from "/page/js/paths.js";
-import { groupRows, openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { groupRows, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
 import { Visit } from "/page/js/visit.js";
 
 const INSTANCES_SHOWN = 12;
@@ -110,7 +111,13 @@ function drainCell(service, id, instance, renew) {
     const label = `${verb} ${namedText(name)}`;
     const open = () => {
       if (!app.isSignedIn) return signIn();
-      openRowDialog({ title: label, action: verb, ...dialog(service, name) }, () => renew(service.path)).button.focus();
+      const present = async (visit) => {
+        const { drained } = await visit.get(`/v1/services${escaped(service.path)}`);
+        return `${namedText(name)} ${drained.includes(name) ? "is drained" : "has no drain"}.`;
+      };
+      const opened = openDialog({ title: label, action: verb, present, ...dialog(service, name) });
+      opened.dialog.addEventListener("close", () => renew(service.path));
+      opened.button.focus();
     };
     return rowButton(`drain ${at} ${service.path}/${id}`, name === id ? verb : `${verb} address`, label, open);
   };

@@ -1,9 +1,6 @@
 // Helpers for the panels of "Services and locks".
 
-import { Problem } from "/page/js/api.js";
-import { app } from "/page/js/app.js";
 import { panel } from "/page/js/controls.js";
-import { openDialog } from "/page/js/dialogs.js";
 import { h } from "/page/js/dom.js";
 import { count, pathElement, shownName } from "/page/js/format.js";
 import { address } from "/page/js/paths.js";
@@ -49,15 +46,4 @@ export function groupRows(path, head, rows) {
 export function rowButton(key, text, label, onclick, disabled = false) {
   const onpointerdown = ({ currentTarget, pointerId }) => currentTarget.setPointerCapture(pointerId);
   return h("button.small", { type: "button", "data-key": key, "aria-label": label, disabled, onclick, onpointerdown }, text);
-}
-
-/** Opens the dialog of a row's button. Its action needs a login, which may end while it is open. */
-export function openRowDialog(options, onClose) {
-  const submit = (visit) => {
-    if (!app.isSignedIn) throw Object.assign(new Problem("Sign in to make this change."), { needsLogin: true });
-    return options.submit(visit);
-  };
-  const opened = openDialog({ ...options, submit });
-  opened.dialog.addEventListener("close", onClose);
-  return opened;
 }

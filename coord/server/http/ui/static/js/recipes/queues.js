@@ -3,11 +3,12 @@
 import { readActions } from "/page/js/actions.js";
 import { app, toast } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
+import { openDialog } from "/page/js/dialogs.js";
 import { h, patch } from "/page/js/dom.js";
 import { count, counted, namedText, when } from "/page/js/format.js";
 import { signIn } from "/page/js/login.js";
 import { address, escaped, join } from "/page/js/paths.js";
-import { openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
 
 const LETTERS_A_PAGE = 100;
 
@@ -55,14 +56,11 @@ class Letters {
       size: "wide",
       submit: () => this.requeue(),
     };
-    const onLogin = () => {
+    const { dialog, visit, button, listen } = openDialog(options);
+    dialog.addEventListener("close", onClose);
+    listen("login", () => {
       patch(this.list, loading());
       this.load(this.page.after);
-    };
-    app.addEventListener("login", onLogin);
-    const { dialog, visit, button } = openRowDialog(options, () => {
-      app.removeEventListener("login", onLogin);
-      onClose();
     });
     Object.assign(this, { dialog, visit, button });
     button.hidden = true;

@@ -12,7 +12,6 @@ export class PollingView {
     this.element = h("div.page", { tabindex: 0, role: "region", "aria-label": title });
     /** The part that is redrawn. */
     this.body = this.element;
-    app.addEventListener("login", () => this.forget());
     app.addEventListener("reload", () => this.visit.isOver || this.refresh());
   }
 
@@ -26,7 +25,7 @@ export class PollingView {
     return this.refresh();
   }
 
-  /** Drops the data of an earlier visit or another user. */
+  /** Drops the data of an earlier visit, which may be long out of date. */
   forget() {
     this.answer = this.problem = null;
     this.render();

@@ -61,26 +61,24 @@ export class ServicesView {
     this.renewSoon = debounced(PAUSE_MS, () => this.renew());
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(Object.keys(detail.dirs)));
     app.live.addEventListener("open", () => this.onFeedOpen());
-    app.addEventListener("login", () => this.forget());
     app.addEventListener("reload", () => this.reload());
   }
 
   get isShown() {
-    return !this.viewVisit.isOver;
+    return !this.visit.isOver;
   }
 
   async show(_target, visit) {
     document.title = "Services and locks · coord";
-    if (visit !== this.viewVisit) {
-      this.viewVisit = visit;
+    if (visit !== this.visit) {
+      this.visit = visit;
       this.forget();
     }
     await this.scan();
   }
 
-  /** Drops the data of an earlier visit or another user, and the requests that would bring more. */
+  /** Drops the data of an earlier visit, which may be long out of date. */
   forget() {
-    this.visit = this.viewVisit.begin("data");
     /** Kind → path → entry. */
     this.found = new Map(Object.keys(KINDS).map((kind) => [kind, new Map()]));
     /** By kind, when its last successful scan began, and the error of a later one. */
