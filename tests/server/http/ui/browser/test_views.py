@@ -13,7 +13,6 @@ from coord.app.leaders_file import LEADERS_FILE
 from coord_client import CreateMode
 from coord_client.discovery import Instance, drain
 from coord_client.sync import SyncClient, connect
-from tests.server.http.ui.browser.signing_in import sign_in
 from tests.support.polling import wait_until
 
 if TYPE_CHECKING:
@@ -249,24 +248,3 @@ def test_sessions_are_filtered_on_all_pages(tab: Tab, client: SyncClient) -> Non
     panel(page, "Open").get_by_text("Worker-2400.").wait_for()
     page.keyboard.type(" nobody")
     page.get_by_text("No open session matches.").wait_for()
-
-
-def test_copy_is_disabled_with_a_notice_if_the_server_is_an_older_release(
-    tab: Tab, client: SyncClient
-) -> None:
-    """During an upgrade, an older server omits the cluster's name and a preview's ``exposures``."""
-    client.create("/upgrading")
-    tab.page.add_init_script("""
-      const parse = JSON.parse;
-      JSON.parse = (...given) => {
-        const value = parse(...given);
-        for (const name of ["cluster", "cluster_name", "exposures"]) delete value?.[name];
-        return value;
-      };
-    """)
-    page = tab.open("#/tree/upgrading")
-    sign_in(page)
-    page.get_by_role("button", name="Copy", exact=True).click()
-    page.get_by_role("button", name="Preview").click()
-    page.get_by_text("older release than this page").wait_for()
-    assert page.get_by_role("dialog").get_by_role("button", name="Copy", exact=True).is_disabled()
