@@ -58,8 +58,7 @@ class App extends EventTarget {
     const isChanged = isOther || endedUser !== this.endedUser;
     Object.assign(this, { login, endedUser });
     if (isOther) this.connect();
-    if (isChanged) this.dispatchEvent(new Event("login"));
-    if (isOther) this.dispatchEvent(new Event("reload"));
+    if (isChanged) for (const kind of ["login", "reload"]) this.dispatchEvent(new Event(kind));
   }
 
   /** Opens the feed as the signed-in user, or closes it while the cluster requires a login. */

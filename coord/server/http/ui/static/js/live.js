@@ -44,9 +44,9 @@ function nameStats(directories) {
 
 /**
  * Dispatches "state" when `state` changes to "opening", "live", "lost" or "hidden". Forwards the feed's
- * "pulse", "changes" and "znodes" events with their data as `detail`. Dispatches "interrupted" when a
- * stream fails, and "gap" when the feed works again after a time without a stream, or when the server
- * has lost changes. A new stream that only changes the subscription leaves no gap.
+ * "open", "pulse", "changes" and "znodes" events with their data as `detail`. Dispatches "interrupted"
+ * when a stream fails, and "gap" when the feed works again after a time without a stream, or when the
+ * server has lost changes. A new stream that only changes the subscription leaves no gap.
  */
 export class Live extends EventTarget {
   constructor(url = urlOf("/page/feed")) {

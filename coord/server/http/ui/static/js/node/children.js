@@ -89,6 +89,7 @@ export class ChildList {
   reload() {
     this.directory.doubt();
     this.draw();
+    this.loader.lookNow();
   }
 
   /** Drops the values on display, which the user may no longer be allowed to read. */

@@ -141,13 +141,10 @@ export class NodePane {
     this.load();
   }
 
-  /** Makes the tabs drop what they have read, which the user may no longer be allowed to see. */
+  /** Drops the previews and scan results, which the user may no longer be allowed to see. */
   forgetValues() {
     this.value.children?.forgetValues();
     for (const tab of this.subtreeTabs.values()) tab.forget();
-    if (this.tab !== "history" && this.tab !== "deleted") return;
-    this.tabVisit.end();
-    this.setTab(this.tab);
   }
 
   async read(visit) {

@@ -90,8 +90,13 @@ export class Loader {
     const wait = isNew ? LOOK_FIRST_MS : LOOK_EVERY_MS * (0.2 + Math.random());
     this.timer = setTimeout(() => {
       this.timer = 0;
-      for (const [path, rows] of this.stale()) this.refresh(path, ...rows);
+      this.lookNow();
     }, wait);
+  }
+
+  /** Reloads the visible rows that may be stale, without the pause of `lookAgain`. */
+  lookNow() {
+    for (const [path, rows] of this.stale()) this.refresh(path, ...rows);
   }
 
   /** The visible row ranges that may be stale, as [path, [first, last]]. */

@@ -289,7 +289,10 @@ export class Tree {
   /** Applies a feed update to an open directory that still exists. */
   apply(directory, { stat, entries, names, more, partial }) {
     for (const [name, childStat] of entries) {
-      if (childStat === null && directory.open.has(name)) this.close(directory.open.get(name).path);
+      const child = directory.open.get(name);
+      if (child && childStat === null) this.close(child.path);
+      // The child may have become readable again.
+      else if (child?.problem) child.doubt();
       directory.update(name, childStat);
     }
     // In an ancestor of a granted path, the stat also counts hidden children.

@@ -182,12 +182,14 @@ export class TreePane {
   /** Reads the visible rows again, including those that failed to load. */
   reload() {
     this.doubtAll();
+    this.loader.lookNow();
     this.view.draw();
   }
 
   /** Reads the children of `path` again if it is expanded. */
   doubt(path) {
     this.tree.directory(path)?.doubt();
+    this.loader.lookNow();
     this.view.draw();
   }
 
