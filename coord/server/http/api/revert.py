@@ -565,8 +565,8 @@ async def _changed(
         originals = (below(wanted.source, relative_to(it, wanted.path)) for it in wanted.exclude)
         roots[wanted.source] = Exclusions(originals)
     znodes: dict[str, Changed] = {}
-    with suppress(RequestError):
-        for root, left_out in roots.items():
+    for root, left_out in roots.items():
+        with suppress(RequestError):
             ask = left_out.reading(history.ask)
             past = await read_past(ask, root, Moment(read_at), wanted.recursive, history.check_size)
             znodes |= past.znodes

@@ -371,6 +371,7 @@ def http_options(scene, endpoint, schemas):
         "resume": (None, f"{scene.history:x}.{scene.first}"),
         "timeout_ms": (10_000,),
         "fingerprint": (None, "abcd") if "dry_run" in schemas else ("abcd",),
+        "read_at": (scene.first,),
         "from_path": ("/top",),
         "coord_export": (1,),
         "path": ("/top",),
@@ -384,6 +385,8 @@ def http_options(scene, endpoint, schemas):
             for path in WRITTEN
         ],
     }
+    if "/revert/" not in endpoint.path:  # The digest is that of a subtree without hidden znodes.
+        values["fingerprint"] = (None, f"{scene.middle}.e3b0c44298fc1c14")
     if "/dead-letters/" in endpoint.path:
         values["name"] = (LETTER,)
     flags = ("false", "true") if schemas is endpoint.query else BOTH

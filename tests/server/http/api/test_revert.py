@@ -63,6 +63,16 @@ async def deleted(api, path, **more):
     return [it["path"] for it in (await api.get(f"/v1/deleted{path}", **more))["deleted"]]
 
 
+async def test_a_copy_conflict_names_the_changed_znodes_that_are_not_excluded(api):
+    made(api)
+    wanted = {"source": "/app", "recursive": True, "exclude": ["/copy/b"]}
+    plan = await api.get("/v1/revert/copy?source=/app&recursive&exclude=/copy/b")
+    write(api, put("/app/a", b"new"), put("/app/b/c", b"new"))
+    body = {**wanted, "fingerprint": plan["fingerprint"], "read_at": plan["read_at"]}
+    refused = await api.refused("POST", "/v1/revert/copy", body)
+    assert (refused.status, refused.json["changed"]) == (412, {"count": 1, "paths": ["/app/a"]})
+
+
 async def test_a_revert_is_previewed_applied_and_undone(api):
     """The preview writes nothing, and lists deletes first."""
     good, original = made(api), values(api)

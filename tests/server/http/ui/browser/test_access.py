@@ -110,7 +110,8 @@ def test_the_acl_editor_saves_entries_of_every_scheme_and_keeps_a_stored_hash(
     network = add(page, "ip", "10.0.0.0/99")
     refused(page, "ip:10.0.0.0/99 is not a valid")
     network.get_by_label("Address").fill("10.0.0.0/8")
-    saved(page, 1)
+    refused(page, "There is no user named <b>web.")
+    saved(page, 1, "Save anyway")
 
     assert list(root.get_acl(path)[0]) == [
         kept,

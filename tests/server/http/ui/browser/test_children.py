@@ -195,6 +195,7 @@ def test_nothing_is_deleted_if_a_selected_child_changes_before_the_confirmation(
     child(page, "b").wait_for()
     page.get_by_label("Select all on this page").check()
     page.get_by_role("button", name="Delete 2 selected").click()
+    page.get_by_text("This deletes 2 znodes").wait_for()
     client.set("/contested/b", b"theirs")
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
     page.get_by_text("changed one of the znodes. Nothing was deleted.").wait_for()

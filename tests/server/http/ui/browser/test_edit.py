@@ -98,7 +98,7 @@ def test_a_znode_recreated_while_a_dialog_is_open_is_not_deleted_or_overwritten(
     ):
         page.get_by_role("button", name=name, exact=True).click()
         dialog = page.get_by_role("dialog")
-        dialog.get_by_role("button", name=action, exact=True).wait_for()
+        dialog.get_by_role("button", name=action, exact=True, disabled=False).wait_for()
         client.delete("/held")
         client.create("/held", b"next")
         dialog.get_by_role("button", name=action, exact=True).click()

@@ -146,6 +146,11 @@ def test_a_protected_znode_is_announced_and_can_be_left_out_of_the_restore(user,
     user.click("Restore app")
     user.press("Leave it out")
     user.sees("2 to create")
+    left_out = user.dialog.get_by_label("Paths to leave out")
+    left_out.fill("/w-mixed/app/key\n/w-mixed/app/plain\n")
+    user.sees("1 to create")
+    left_out.fill("/w-mixed/app/key")
+    user.sees("2 to create")
     user.press("Restore")
     user.page.get_by_text("Restored /w-mixed/app.").wait_for()
     assert list(client.children("/w-mixed/app")) == ["plain"]
@@ -219,6 +224,25 @@ def test_after_a_lost_reply_delete_and_restore_show_what_is_left_to_do(user, cli
     user.press("Restore")
     user.sees("The outcome is unknown")
     user.sees("There is nothing to restore")
+
+
+def test_only_a_refusal_by_the_server_rules_out_that_a_write_was_applied(user, client):
+    detail = "this server has no quorum: read with level=stale, or try another server"
+    replies = [
+        {"status": 503, "json": {"detail": detail, "definite": True}},
+        {"status": 504, "json": {"detail": "timed out", "definite": False}},
+        {"status": 502, "body": "<h1>Bad Gateway</h1>"},
+    ]
+    client.create("/w-refused")
+    user.page.route("**/v1/transactions", lambda route: route.fulfill(**replies.pop(0)))
+    user.go("/w-refused")
+    user.click("Edit")
+    user.press("Save")
+    user.dialog.get_by_text("this server has no quorum. Try another server", exact=True).wait_for()
+    for start in ("timed out", "(status 502)"):
+        user.press("Save")
+        user.sees(f"{start}. The outcome is unknown")
+        user.sees("The znode is still at version 0.")
 
 
 def test_create_accepts_a_full_path_inside_the_selected_znode(user, client):

@@ -151,7 +151,7 @@ export class HistoryTab {
     if (kind === "deleted")
       return restoreButton("Undo", `Undo the delete at revision ${revision}`, { path, deletedAt: revision });
     // A restore returns to the end of a revision.
-    if (isReplaced) return h("span.faint", {}, "replaced in the same revision");
+    if (isReplaced) return h("span.faint", { title: "A later write of the same transaction replaced this" }, "replaced");
     if (revision === this.changes[0].revision || stat.owner_session) return "";
     return restoreButton("Restore", `Restore revision ${revision}`, { path, revision });
   }
