@@ -17,7 +17,7 @@ LENGTH_BYTES: Final = LENGTH.size
 REPLY_FRAME_BYTES_MAX: Final = 40 * MIB
 """The largest native frame that a server sends. It fits a change with its old and new value."""
 LISTING_FRAME_BYTES_MAX: Final = 8 * MIB
-"""The size limit for most native replies. Clients of release 0.1.0 accept no larger frame."""
+"""The size limit for most native replies."""
 
 assert 2 * VALUE_BYTES_MAX + 256 * KIB <= REPLY_FRAME_BYTES_MAX
 assert FRAME_BYTES_MAX <= REPLY_FRAME_BYTES_MAX

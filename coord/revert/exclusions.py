@@ -64,14 +64,14 @@ class Exclusions:
                 return await ask(request)
             count = sum(it <= EXCLUDED_CHARS_MAX for it in accumulate(map(len, tops)))
             arguments = {**request.arguments, "exclude": tops[:count]}
-            page, *others = await ask(request._replace(arguments=arguments))
-            return (page, *others) if others else (self._filtered(page),)
+            (page,) = await ask(request._replace(arguments=arguments))
+            return (self._filtered(page),)
 
         return ask_without
 
     def _filtered(self, page: dict[str, Any]) -> dict[str, Any]:
         """Remove the excluded znodes from a page. The page can contain some, for example because
-        an older server ignores exclusions or a request has no room for them all."""
+        the request had no room for all the exclusions."""
         self.skipped.update(page.get("excluded", ()))
         rest = {
             **page,
@@ -88,9 +88,9 @@ class Exclusions:
         root: str,
         on_page: Callable[[int], None],
     ) -> dict[str, State]:
-        """Read the current subtree without the excluded znodes. A 0.6.0 server refuses a page with
-        an unreadable znode even if that znode is excluded. After such a refusal, each child's
-        subtree is read separately."""
+        """Read the current subtree without the excluded znodes. If the request has no room for the
+        exclusion of an unreadable znode, the server refuses the page. After such a refusal, each
+        child's subtree is read separately, with only its own exclusions."""
         inner = Exclusions(it for it in self.subtrees.tops if is_inside(it, root))
         try:
             found = await read_current(inner.reading(ask), root, True, on_page)

@@ -128,8 +128,8 @@ async def _read_caller(ask: Ask, past: Past, root: str, proven: Sequence[Identit
         # An admin grant bypasses its subtree's ACLs, but whoAmI does not list a role's grants.
         with suppress(NoAuthError, NoNodeError):
             request = rq.Admin(rq.HISTORY, {"path": root, "current": True, "after": ""})
-            page, *others = await ask(request)
-            if not others and page.get("overrides_acls"):
+            (page,) = await ask(request)
+            if page.get("overrides_acls"):
                 past.identities = None
 
 

@@ -222,10 +222,9 @@ class Background:
     async def grouped(self, start: Callable[[], Awaitable[T]], *, is_write: bool) -> T:
         """Await ``start()``, delaying a read after a write, or the reverse, by one loop iteration.
 
-        A server applies consecutive writes in one batch. A read between them costs another batch
-        or, on servers up to 0.9.0, another commit. The delay groups calls of the same kind. It is
-        safe because concurrent calls from different threads have no defined order. Greenlets have a
-        predictable order and are not delayed.
+        A server applies consecutive writes in one batch. A read between them costs another batch.
+        The delay groups calls of the same kind. It is safe because concurrent calls from different
+        threads have no defined order. Greenlets have a predictable order and are not delayed.
         """
         if is_write != self._was_write and self._mailbox is None:
             await asyncio.sleep(0)

@@ -6,8 +6,8 @@ count. The count is written together with each claim, so it includes attempts th
 listing ``claims``. To update these znodes, a consumer deletes and recreates them, which needs no
 WRITE permission.
 
-Clients of release 0.2.0 mistake these znodes for claims of items that do not exist, and leave them
-behind when they acknowledge an item. A consumer that finds no work deletes such orphans.
+These znodes can outlive their item, for example if it is deleted by hand. A consumer that finds no
+work deletes such orphans.
 """
 
 from __future__ import annotations

@@ -78,8 +78,7 @@ class History:
     ``rewind`` or deleting the history lowers this value."""
     runs: tuple[RunRecord, ...] = ()
     keep: int | None = None
-    """How many entries to show, including archived ones. None if unknown: coord 0.5.0 and older do
-    not store it."""
+    """How many entries to show, including archived ones. None if the stored history lacks it."""
 
     @classmethod
     def decode(cls, data: bytes, path: str) -> Self:

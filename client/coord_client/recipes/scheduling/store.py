@@ -10,9 +10,8 @@ Below the job's path are:
 
 Invariant: pages are added or deleted only in a transaction that compares and rewrites ``history``.
 
-Hosts of release 0.5.0 or older ignore ``archive`` and ``request``, so they may let ``history`` grow
-large. Each run still starts at most once, unless ``history`` is rewound or deleted, because that
-guarantee depends only on ``history``.
+Each run starts at most once, unless ``history`` is rewound or deleted. That guarantee depends only
+on ``history``.
 """
 
 from __future__ import annotations

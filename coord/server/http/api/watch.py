@@ -99,7 +99,6 @@ def _wanted(call: Call) -> Wanted:
     token = call.request.headers.get("Last-Event-ID") or query.text("resume")
     resume = _resume_of(token) if token else None
     # Translate the event id's history number into the ``history_id`` that the gateway expects.
-    # Event ids issued by coord's first release already hold ``history_id``.
     if resume is not None and resume[0] == call.node.event_history:
         resume = call.node.history_id, resume[1]
     return Wanted(call.path, mode, query.is_set("values"), resume)
