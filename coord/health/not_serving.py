@@ -37,12 +37,6 @@ def unreachable(views: Sequence[NodeView]) -> Diagnosis:
         headline, advice = "a certificate was refused", remedies
         if causes.intersection(CERTIFICATE_REMEDIES) == {Cause.CERTIFICATE_WITHOUT_USER}:
             headline = "the servers require a login"
-    elif Cause.CLOSED_AFTER_HANDSHAKE in causes:
-        headline = "the servers close the connection after the TLS handshake"
-        advice = (
-            "look in a server's log for 'too many connections', or replace a revoked certificate",
-            IF_FULL,
-        )
     elif Cause.TLS in causes:
         advice = ("check the TLS options: see docs/operations/tls.md",)
     elif Cause.NO_USERS in causes:

@@ -38,8 +38,7 @@ def _advice_on_hidden(views: Sequence[NodeView], hidden: Sequence[MemberView]) -
     if certificate_remedies(views):
         return []
     advice = ["to check every server, list addresses that work from here in --hosts"]
-    closing = (Cause.CLOSED_AT_ONCE, Cause.CLOSED_AFTER_HANDSHAKE)
-    return [IF_FULL, *advice] if any(view.cause in closing for view in views) else advice
+    return [IF_FULL, *advice] if any(it.cause is Cause.CLOSED_AT_ONCE for it in views) else advice
 
 
 @dataclass(frozen=True, slots=True)

@@ -153,8 +153,8 @@ class Survey:
         for ``stalled_ms``. That server may have any role, and is connected to those in ``linked``.
 
         A voter can commit if its log syncs much faster than that, and if it is not down. One that
-        has not reported counts as working, because it may be beyond a partition or run an older
-        release. It counts as down only if the voters that do report cannot reach it either.
+        has not reported counts as working, because it may be beyond a partition. It counts as down
+        only if the voters that do report cannot reach it either.
         """
         others = self._followers()
         witnesses = [self.speeds[it] for it in others if it in self.speeds and it in linked]

@@ -4,8 +4,6 @@ A voter that has caught up (``coord.health.lag``) has shown only that it can fol
 under the present load. If the leader stops, the followers must also be able to exchange large
 messages and sync their logs. Recent requests may not have exercised either, so the voters send each
 other large pings and make test writes.
-
-Servers up to 0.5.0 take part in no tests, so they and their links never fail one.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from coord.health.lag import PROMPT_MS_MIN
 from coord.health.meters import TEST_INTERVAL_MS
 from coord.health.speeds import LARGE_BYTES, RATIO
-from coord.model.causes import Cause, Fault
+from coord.model.causes import Cause
 
 EXPIRY_MS: Final = 3 * TEST_INTERVAL_MS
 """A passed test counts for this long."""
@@ -59,8 +57,8 @@ class VoterTests:
             transfer_ms = LARGE_BYTES * 1_000 // it["bytes_per_s"] if it["bytes_per_s"] else 0
             took_ms = it["round_trip_ms"] + transfer_ms
             links[it["peer"]] = LinkTest(it["tested_ago_ms"], took_ms, it["losses"], transfer_ms)
-        shortage = Fault.read(told.get("shortage", ""), told.get("shortage_cause"))
-        if shortage.cause is Cause.DISK:
+        # In /readyz, "shortage" is the cause. In a status, it is a message.
+        if told.get("shortage_cause", told.get("shortage")) == Cause.DISK:
             # A full disk is not tested, so treat it as passing. ``is_short_alone`` decides whether
             # the voter is ready.
             return cls(0, 0, links)

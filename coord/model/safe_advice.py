@@ -97,7 +97,7 @@ class WaitCause(Enum):
     """Why a server with restored or imported data does not serve yet.
 
     A server reports why it waits as text, and a prefix or suffix of that text identifies the cause.
-    Older CLIs match these prefixes and suffixes, so they must never change.
+    The commands of the previous release match these prefixes and suffixes, so they must not change.
     """
 
     FIRST_START = auto()

@@ -17,7 +17,7 @@ from coord.health import caught_up, diagnosis, status_views
 from coord.health.diagnosis import seats_of
 from coord.health.status_views import NodeView
 from coord.model import fault_tolerance, requests
-from coord.model.causes import LOGIN_FAULTS, Cause, cause_of_error
+from coord.model.causes import LOGIN_FAULTS, Cause
 from coord.model.errors import (
     ConnectionLostError,
     MembershipError,
@@ -267,11 +267,10 @@ def promote_command(target: Target, member: int, dry_run: bool, force: bool) -> 
                 context.run(_send(target, *request))
                 break
             except MembershipError as error:
-                refusal = cause_of_error(error)
                 # The leader counts a voter as alive only if it has caught up, so a brief lag
                 # can cause this refusal. Retry if the statuses show a ready majority.
-                is_early = refusal is Cause.TOO_FEW_ALIVE and not effect.fatal
-                if refusal not in _TEMPORARY and not is_early:
+                is_early = error.cause == Cause.TOO_FEW_ALIVE and not effect.fatal
+                if error.cause not in _TEMPORARY and not is_early:
                     raise
                 cause = cause or str(error)
         waited_s = time.monotonic() - started_s

@@ -9,7 +9,6 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.confirmation import confirm
 from coord.cli.common.context import Target
-from coord.model.errors import MembershipError
 from coord.model.text import listed
 
 if TYPE_CHECKING:
@@ -32,8 +31,6 @@ def finalize_command(target: Target, yes: bool) -> None:
     `coord status` shows the pending level and what it enables.
     """
     status = context.call(target, lambda client: client.admin.status())
-    if "pending_upgrade" not in status:
-        raise MembershipError(f"cannot finalize the upgrade: upgrade server {status['node']} first")
     step = status["pending_upgrade"]
     if step and not yes:
         output.note(f"Feature level {step['level']} enables {listed(step['enables'])}.")

@@ -14,7 +14,7 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from coord.model import kerberos
 from coord.model.authorization import LOGIN_REQUIRED, NO_USERS
-from coord.model.causes import MAY_BE_FULL, Cause, Fault, cause_of_error
+from coord.model.causes import MAY_BE_FULL, Cause, Fault
 from coord.model.errors import (
     AuthFailedError,
     ConnectionLostError,
@@ -42,10 +42,6 @@ _UNREACHED: Final = (
 )
 _READ_BYTES: Final = 1 << 16
 SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"
-CLOSED_AFTER_HANDSHAKE: Final = (
-    f"the server closed the connection after the TLS handshake; {MAY_BE_FULL},"
-    " or the certificate may be revoked"
-)
 _CLOSED: Final = "the server closed the connection without replying"
 _CLOSED_AT_ONCE: Final = Fault(f"{_CLOSED}; {MAY_BE_FULL}", Cause.CLOSED_AT_ONCE)
 
@@ -61,7 +57,8 @@ class Answer:
 
     @classmethod
     def of_error(cls, address: str, error: CoordError) -> Answer:
-        return cls(address, None, str(error).removeprefix(f"{address}: "), cause_of_error(error))
+        fault = Fault.read(str(error), error.cause)
+        return cls(address, None, fault.text.removeprefix(f"{address}: "), fault.cause)
 
     @classmethod
     def of_timeout(cls, address: str, timeout_s: float) -> Answer:
@@ -164,9 +161,6 @@ class Channel:
             raise _lost(self.address, fault, definite=refused) from error
         if reply is not None:
             return reply
-        # Servers up to 0.5.0 just close the connection if the client's certificate is revoked.
-        if self._tls is not None and xid == 1:
-            raise _lost(self.address, Fault(CLOSED_AFTER_HANDSHAKE, Cause.CLOSED_AFTER_HANDSHAKE))
         raise _lost(self.address, _CLOSED_AT_ONCE if xid == 1 else Fault(_CLOSED, Cause.OTHER))
 
 
@@ -227,7 +221,7 @@ async def _open(
 def _login_error(status: dict[str, Any]) -> NoAuthError:
     if status.get("is_empty"):
         return NoAuthError("it has no data yet, so it cannot check a login").because(Cause.OTHER)
-    refusal = Fault.read(status.get("refusal", ""), status.get("refusal_cause"))
+    refusal = Fault.read(status["refusal"], status["refusal_cause"])
     if refusal.cause is Cause.NO_USERS:
         # Omit the server's advice, which ``coord status`` prints once for all servers.
         return NoAuthError(NO_USERS).because(Cause.NO_USERS)

@@ -9,7 +9,7 @@ import click
 from coord.app import journal
 from coord.cli.common import output
 from coord.model import errors
-from coord.model.causes import LOGIN_FAULTS, Cause, cause_of_error
+from coord.model.causes import LOGIN_FAULTS, Cause
 from coord.model.error_text import describe
 from coord.model.text import printable
 
@@ -69,13 +69,8 @@ def as_json(failure: errors.CoordError) -> dict[str, object]:
 
 
 def hint_for(failure: errors.CoordError) -> str | None:
-    # If the error has no cause, ``cause_of_error`` guesses one from the message. A path quoted in
-    # the message could mislead that guess, so check the error's class too.
-    lacks_users = (
-        isinstance(failure, errors.NoAuthError) and cause_of_error(failure) is Cause.NO_USERS
-    )
     lacks_login = isinstance(failure, errors.NotReadyError) and failure.cause in LOGIN_FAULTS
-    if lacks_users or lacks_login or failure.cause == Cause.WITHDRAWN:
+    if lacks_login or failure.cause in (Cause.NO_USERS, Cause.WITHDRAWN):
         return None  # The message explains the problem, and the general hint would not help.
     context = click.get_current_context(silent=True)
     command = context.find_root().invoked_subcommand if context else None

@@ -14,8 +14,6 @@ def describe(diagnostics: Diagnostics) -> tuple[str, str]:
     settings = diagnostics.get("settings", {})
     if not settings.get("auth.keytab"):
         return "Kerberos is off", ""
-    if _SETTING not in settings:
-        return "a principal can log in as any user of the same name", "upgrade this server"
     is_required = settings[_SETTING] == "true"
     if diagnostics["has_roles"] and not is_required:
         remedy = (

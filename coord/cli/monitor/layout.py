@@ -162,7 +162,7 @@ def _load(client: Frame) -> str:
 def _names(client: Frame) -> tuple[str, ...]:
     """The escaped texts that identify a client. Only a single connection has a port, server and
     session to show."""
-    is_single = max(client["sessions"], client["connections"] or 0) <= 1
+    is_single = max(client["sessions"], client["connections"]) <= 1
     where = (client["server"], client["session"]) if is_single else ("", "")
     user = "?" if client["user"] is None else client["user"]
     texts = client["address" if is_single else "host"], user, client["name"], *where
