@@ -203,10 +203,6 @@ _indexes: Final[OrderedDict[int, tuple[tuple[Acl, ...], _Index]]] = OrderedDict(
 Each item holds its ACL, so the id is not reused."""
 
 
-def permits_packed(packed: bytes, wanted: int, identities: tuple[Identity, ...]) -> bool:
-    return not packed or permits(unpack(packed), wanted, identities)
-
-
 def permits(acl: tuple[Acl, ...], wanted: int, identities: tuple[Identity, ...]) -> bool:
     """Whether ``identities`` pass ``acl`` for any of the ``wanted`` permissions.
 

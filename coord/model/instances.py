@@ -244,7 +244,7 @@ def decode_instance(service: str, name: str, data: bytes) -> Instance:
         address, port = parse_endpoint(text)
         return Instance(service=service, id=name, address=address, port=port)
     known = {key: record[key] for key in _STORED if key in record}
-    # Ignore invalid metadata, because older releases accept anything under this key.
+    # Ignore invalid metadata, because any client can write anything under this key.
     with contextlib.suppress(BadArgumentsError):
         known["meta"] = checked_meta(record.get("meta", {}))
     return Instance(service=service, id=name, **{"address": None, "port": None, **known})

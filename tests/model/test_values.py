@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from coord.model import commands, errors
 from coord.model import requests as rq
-from coord.model.acl import OPEN, READ, READ_ONLY, WRITE, Acl, permits, permits_packed, unpack
+from coord.model.acl import OPEN, READ, READ_ONLY, WRITE, Acl, permits, unpack
 from coord.model.errors import BY_CODE, CoordError, CorruptionError, RequestError, from_code
 from coord.model.znode import STAT_BYTES, CreateMode, Stat
 
@@ -92,11 +92,11 @@ def test_a_packed_acl_grants_the_same_permissions_as_the_unpacked_one(entries: i
     packed = msgpack.packb(acl)
 
     assert unpack(packed) == unpack(packed) == acl
-    assert permits_packed(packed, READ, (("digest", "user0:b"),))
-    assert not permits_packed(packed, WRITE, (("digest", "user0:b"),))
-    assert not permits_packed(packed, READ, ())
+    assert permits(unpack(packed), READ, (("digest", "user0:b"),))
+    assert not permits(unpack(packed), WRITE, (("digest", "user0:b"),))
+    assert not permits(unpack(packed), READ, ())
     assert unpack(b"") is OPEN
-    assert permits_packed(b"", WRITE, ())
+    assert permits(unpack(b""), WRITE, ())
 
 
 def test_from_code_returns_the_error_class_of_each_code() -> None:
