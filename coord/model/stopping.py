@@ -1,7 +1,7 @@
-"""Re-exports ``StopWait`` for the Helm chart's stop hook.
+"""Re-exports ``StopWait`` for the stop hook of the previous release's Helm chart.
 
-This module must not move, because a chart can run with the image of another release. If the import
-fails, the hook silently uses a weaker check. Other code must use ``coord.health.stopping``.
+That chart can run with this release's image. If the import fails, its hook silently uses a weaker
+check. Other code must use ``coord.health.stopping``.
 """
 
 from __future__ import annotations
