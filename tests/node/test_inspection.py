@@ -9,7 +9,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.networks import LOCAL_SOCKET
 from coord.node.admin.inspection import REUSE_MS
 from coord.node.admin.peer_calls import CALL_MS_MAX
@@ -134,7 +133,7 @@ def test_short_sessions_are_estimated_under_load():
 
 
 def test_a_refused_handshake_is_not_a_write():
-    single = Single(feature_level=FEATURE_LEVEL, auth_required=True)
+    single = Single(auth_required=True)
     watcher = Peer(single, LOCAL_SOCKET)
     _report(watcher)
     assert Peer(single).connect().code == NoAuthError.code
@@ -186,7 +185,7 @@ def test_the_bytes_of_many_small_writes_are_estimated():
 
 def test_a_login_after_the_handshake_names_the_user_to_operators_only():
     """A ZooKeeper client logs in after its handshake, which must not become a row of its own."""
-    single = Single(feature_level=FEATURE_LEVEL)
+    single = Single()
     operator = Peer(single, LOCAL)
     change(operator, "add_user", name="ann", password="secret-of-ann")
     _report(operator, interval_ms=5_000)
@@ -220,7 +219,7 @@ def test_samples_do_not_keep_closed_connections_in_memory():
 
 def test_paths_and_clients_are_filtered_by_access():
     """ACLs and roles hide paths, and a user with limited roles sees no other client."""
-    single = Single(feature_level=FEATURE_LEVEL)
+    single = Single()
     operator = Peer(single, LOCAL)
     operator.connect()
     private = (Acl(ALL, "ip", "127.0.0.1"),)
@@ -286,7 +285,7 @@ def test_diagnostics_report_usage_and_only_recent_limit_hits():
 
 def test_diagnostics_name_the_largest_user_of_each_limit_that_is_near():
     limits = {"ephemerals_per_session_max": 2, "watches_per_connection_max": 2}
-    single = Single(feature_level=FEATURE_LEVEL, sessions_max=5, watch_bytes_max=12_000, **limits)
+    single = Single(sessions_max=5, watch_bytes_max=12_000, **limits)
     watcher, owner = single.client("10.0.0.1:1"), single.client("10.0.0.2:1")
     assert _report(owner, rq.DIAGNOSTICS)["largest_users"] == {}
     single.client("10.0.0.2:2")
@@ -312,7 +311,7 @@ def test_diagnostics_name_the_largest_user_of_each_limit_that_is_near():
 
 def test_the_largest_users_are_hidden_from_a_confined_user_and_from_an_older_peer():
     """An older peer would pass them on to any client."""
-    single = Single(feature_level=FEATURE_LEVEL, sessions_max=2)
+    single = Single(sessions_max=2)
     operator = single.client(LOCAL)
     change(operator, "add_user", name="ann", password="secret-of-ann")
     ann = logged_in(single, b"ann:secret-of-ann")
@@ -342,7 +341,7 @@ def test_bad_arguments_an_unknown_server_and_a_missing_login_are_rejected(op):
     for arguments in {"server": "1"}, {"interval_ms": 0}, {"interval_ms": 2**60}:
         assert peer.call(rq.Admin(op, arguments)).code == BadArgumentsError.code
     assert peer.call(rq.Admin(op, {"server": 9})).code == ConnectionLostError.code
-    stranger = Peer(Single(feature_level=FEATURE_LEVEL, auth_required=True))
+    stranger = Peer(Single(auth_required=True))
     assert stranger.call(rq.Admin(op, {})).code == NoAuthError.code
 
 

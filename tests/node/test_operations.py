@@ -9,7 +9,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ
 from coord.model.errors import BadArgumentsError, NewerFormatError, UnimplementedError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.operations import (
     ADMIN,
     OPERATIONS,
@@ -68,7 +67,7 @@ def _forms(kind):
 
 
 def _user(path, access, **settings):
-    single = Single(feature_level=FEATURE_LEVEL, **settings)
+    single = Single(**settings)
     operator = single.client(LOCAL)
     assert operator.call(create("/app")).code == 0
     change(operator, "add_role", role="role", grants=[[path, access]])
@@ -135,7 +134,7 @@ def test_every_write_is_denied_by_a_read_only_acl(kind):
     """The declarations cannot enforce this, because each write checks the ACL at a different point
     among its other checks.
     """
-    peer = Single(feature_level=FEATURE_LEVEL).client()
+    peer = Single().client()
     read_only = (OPEN[0]._replace(perms=READ),)
     assert peer.call(rq.Create("/app", b"", read_only, 0, 0)).code == 0
     assert peer.call(rq.SetAcl("/", read_only, -1)).code == 0
@@ -184,7 +183,7 @@ def test_every_admin_operation_has_a_handler_and_checks_its_caller(op, monkeypat
     request = rq.Admin(op, {})
     anonymous = Peer(Single(**REQUIRED)).call(request)
     assert (anonymous.code == DENIED) == (ADMIN[op].caller is not Caller.ANYONE)
-    single = Single(feature_level=FEATURE_LEVEL)
+    single = Single()
     assert "unknown admin operation" not in str(single.client(LOCAL).call(request))
     if ADMIN[op].effect is not Effect.READ:
         assert single.client().call(request).code == DENIED

@@ -7,7 +7,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.authorization import FIRST_USER, LOGIN_REQUIRED
 from coord.model.causes import Cause
-from coord.model.features import FEATURE_LEVEL
 from coord.model.networks import LOCAL_SOCKET
 from coord.model.operations import ADMIN, Caller
 from tests.support.node.accounts import ANN, DENIED, REQUIRED, change, logged_in, request
@@ -23,12 +22,12 @@ def test_a_loopback_client_is_not_an_operator_if_trust_loopback_is_off(address):
     """Behind a sidecar proxy, every client would otherwise be able to take a backup and create
     users.
     """
-    single = Single(feature_level=FEATURE_LEVEL, trust_loopback=False)
+    single = Single(trust_loopback=False)
     asked = [USERS, request("add_user", name="ann"), *(rq.Admin(op, {}) for op in FOR_OPERATORS)]
 
     assert {Peer(single, address).call(each).code for each in asked} == {DENIED}
     assert Peer(single, address).call(rq.Admin(rq.DIAGNOSTICS, {})).body[0]["security"] is None
-    assert Peer(Single(feature_level=FEATURE_LEVEL), address).call(USERS).code == 0
+    assert Peer(Single(), address).call(USERS).code == 0
 
 
 @pytest.mark.slow
@@ -39,7 +38,7 @@ def test_a_client_on_the_local_socket_is_an_operator_unless_it_logs_in(settings)
     """No setting locks out the host's operator. After a login, the client has only that user's
     rights.
     """
-    single = Single(feature_level=FEATURE_LEVEL, **settings)
+    single = Single(**settings)
     operator = Peer(single, LOCAL_SOCKET)
     change(operator, "add_user", name="ann", password=ANN.decode().partition(":")[2])
 

@@ -89,7 +89,7 @@ def test_the_last_acl_in_a_large_entry_protects_the_history(log, monkeypatch):
 
 def below_containers(entries):
     """A client, and the revision before it created NEW. No ACL of CONTAINERS is cached."""
-    peer = Single(step_ms=ONE_STEP, feature_level=2).client()
+    peer = Single(step_ms=ONE_STEP).client()
     for number, path in enumerate(reversed(CONTAINERS)):
         acl = (*(Acl(ALL, "digest", f"{number}-{n}:x") for n in range(entries)), *OPEN)
         peer.call(Create(path, b"", acl, int(CreateMode.CONTAINER), 0))

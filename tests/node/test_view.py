@@ -79,7 +79,7 @@ class World:
     """A server on which anyone may use /d/a, under an ACL that takes several steps to load."""
 
     def __init__(self):
-        self.single = Single(feature_level=2)
+        self.single = Single()
         self.views = self.single.node.views
         self.ann = logged_in(self.single, b"ann:pw")
         write(self.ann, create("/d"), create("/d/a"), create("/d/a/child"))

@@ -8,7 +8,6 @@ import socket
 import pytest
 
 from coord.app.tls import ServerTls
-from coord.model.features import FEATURE_LEVEL
 from coord.server.listener import ClientListener
 from coord_client.tls import tls_context
 from tests.support.node import zookeeper as zk
@@ -57,7 +56,7 @@ def converse(address, context):
 
 
 async def test_each_zookeeper_frame_ends_at_a_tls_record_boundary(tmp_path):
-    pki, single = Pki(tmp_path), Single(feature_level=FEATURE_LEVEL)
+    pki, single = Pki(tmp_path), Single()
     listener = ClientListener(
         single.node.gateway,
         connections_max=1,

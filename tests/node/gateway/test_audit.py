@@ -8,7 +8,6 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import LOADED_AT_ONCE, OPEN, Acl
-from coord.model.features import FEATURE_LEVEL
 from coord.model.operations import ADMIN
 from coord.node.gateway.auth.audit import Audit
 from coord.node.gateway.auth.identity import digest_of
@@ -179,7 +178,7 @@ def test_the_record_of_a_history_call_lists_other_paths_whose_values_it_returned
 
     A page with a long ACL is encoded before it reaches the audit log.
     """
-    single, records = _audited(reads=True, feature_level=FEATURE_LEVEL)
+    single, records = _audited(reads=True)
     peer = single.client()
     acl = (*OPEN, *(Acl(1, "digest", digest_of(f"u{it}:x")) for it in range(entries)))
     peer.call(rq.Create("/a", b"one", acl, 0, 0))
@@ -205,7 +204,7 @@ def test_the_record_of_a_history_call_lists_other_paths_whose_values_it_returned
 )
 def test_a_too_long_or_masked_path_is_recorded_as_values_under_an_ancestor(name):
     """The manual's query compares whole paths, so it would miss a shortened or masked path."""
-    single, records = _audited(reads=True, feature_level=FEATURE_LEVEL)
+    single, records = _audited(reads=True)
     peer, path = single.client(), f"/top/{name}/key"
     for it in ("/top", f"/top/{name}", path):
         assert peer.call(create(it, b"one")).code == 0

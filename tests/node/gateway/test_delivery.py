@@ -10,7 +10,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ
 from coord.model.errors import LimitError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import MIB
 from coord.node.gateway.base.connection import Pause
 from coord.node.gateway.output import event_queues
@@ -71,7 +70,7 @@ def test_many_watchers_of_one_znode_are_notified_in_slices(monkeypatch):
 def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch):
     """One-shot, persistent and recursive watches and a stream each receive every change once."""
     monkeypatch.setattr(matching, "STEP_ITEMS", 200)
-    single = Single(step_ms=ONE_STEP, feature_level=FEATURE_LEVEL)
+    single = Single(step_ms=ONE_STEP)
     paths = [f"/d/{name}" for name in fill(single.client(), 1_500)]
     writer, once, persistent, recursive = (zk.zoo(single) for _ in range(4))
     once.ok(zk.set_watches(1 << 40, data=paths))

@@ -28,7 +28,7 @@ def wait_proposed(peer):
 
 def test_a_small_write_overtakes_a_large_write_that_is_sent_in_parts():
     """If all parts entered the log at once, every other write would wait for them."""
-    single = Single(feature_level=2)
+    single = Single()
     large, small = roomy_client(single), single.client()
     start = small.call(create("/a")).revision
     first, second = large.send(zk.put("/a", VALUE), zk.put("/a", b"last"))
@@ -48,7 +48,7 @@ def test_a_burst_of_small_writes_completes_in_order_during_a_large_write():
     """The first writes of the burst are exempt from the write window, and the others wait
     for it.
     """
-    single = Single(feature_level=2)
+    single = Single()
     large, small = roomy_client(single), single.client()
     small.call(create("/a"))
     (xid,) = large.send(zk.put("/a", VALUE))
@@ -65,7 +65,7 @@ def test_a_burst_of_small_writes_completes_in_order_during_a_large_write():
 
 def test_a_write_is_applied_once_if_its_connection_ends_between_two_parts():
     """The remaining parts are sent immediately."""
-    single = Single(feature_level=2)
+    single = Single()
     large = roomy_client(single)
     start = large.ok(zk.create("/a")).zxid
     large.send(zk.put("/a", VALUE))
@@ -83,7 +83,7 @@ def test_a_write_of_the_largest_value_does_not_cause_small_writes_to_be_rejected
     """If that value alone reached the limit on bytes in flight, other clients would back off for
     seconds.
     """
-    single = Single(feature_level=2)
+    single = Single()
     large, small = roomy_client(single), single.client()
     large.send(zk.put("/missing", bytes(VALUE_BYTES_MAX)))
     wait_proposed(large)
@@ -92,7 +92,7 @@ def test_a_write_of_the_largest_value_does_not_cause_small_writes_to_be_rejected
 
 
 def test_lost_parts_are_sent_again():
-    single = Single(feature_level=2)
+    single = Single()
     peer = roomy_client(single)
     peer.ok(zk.create("/a"))
     (xid,) = peer.send(zk.put("/a", VALUE))
@@ -109,7 +109,7 @@ def test_lost_parts_are_sent_again():
 @pytest.mark.parametrize("is_proposed", [False, True])
 def test_a_large_write_and_a_close_take_effect_after_the_client_disconnects(is_proposed):
     """Otherwise the client's ephemeral znodes would remain until the session expires."""
-    single = Single(feature_level=2)
+    single = Single()
     peer = roomy_client(single)
     peer.ok(zk.create("/a"))
     peer.ok(zk.multi(*(zk.create(f"/a/{n}", flags=1) for n in range(100))))
@@ -126,7 +126,7 @@ def test_a_large_write_and_a_close_take_effect_after_the_client_disconnects(is_p
 
 def test_a_snapshot_on_request_flushes_in_steps(monkeypatch):
     """The snapshot contains every write that was applied before the request."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
     write(peer, *(create(f"/{n}", bytes(500)) for n in range(1_000)))
     index, taken = single.store.machine.applied_index, []
@@ -158,7 +158,7 @@ def test_a_long_transaction_is_decoded_in_steps():
 
 def test_the_obsolete_quota_count_command_is_applied_as_a_no_op():
     """Version 0.2.0 wrote command 320 to the log before it created a quota."""
-    single = Single(feature_level=2)
+    single = Single()
     peer, machine = single.client(), single.store.machine
     write(peer, create("/d", b"abc"), create("/zookeeper/quota/d"))
     stats = create("/zookeeper/quota/d/zookeeper_stats")
@@ -177,7 +177,7 @@ def test_the_obsolete_quota_count_command_is_applied_as_a_no_op():
 @pytest.mark.parametrize("is_close", [False, True])
 def test_a_result_does_not_wait_for_a_later_long_command(is_close):
     """The results of a batch are published together, so the long command needs a separate batch."""
-    single = Single(feature_level=2)
+    single = Single()
     small, large = single.client(), zk.zoo(single)
     large.ok(zk.multi(*(zk.create(f"/{n}", flags=1) for n in range(600))))
     batches, publish = [], single.node.gateway.results.on_applied

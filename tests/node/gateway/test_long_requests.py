@@ -137,7 +137,7 @@ def test_a_long_multi_is_encoded_in_steps_and_keeps_its_position(monkeypatch):
     """Encoding 20,000 operations at once would block the event loop for 30 ms."""
     monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 100)
     single, encoded = (
-        Single(step_ms=ONE_STEP, feature_level=2),
+        Single(step_ms=ONE_STEP),
         count_calls(monkeypatch, commands, "_fields"),
     )
     peer = zk.zoo(single)
@@ -153,7 +153,7 @@ def test_a_long_multi_is_encoded_in_steps_and_keeps_its_position(monkeypatch):
 )
 def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
     """Each of the two phases takes 20 ms for an ACL of 1 MiB."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer, checked = single.client(), count_calls(monkeypatch, module, name)
     peer.send(rq.Create("/a", b"", (*ACL, ACL[0]), 0, 0))
 
@@ -164,7 +164,7 @@ def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
 
 
 def test_a_long_multi_cannot_bypass_the_permission_check_for_quotas():
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer = zk.zoo(single)
     peer.ok(zk.create("/locked", acl=[(1, "world", "anyone")]))
     quota = [zk.create("/zookeeper/quota/locked", acl=[(1, "world", "anyone")])]
@@ -249,7 +249,7 @@ def test_a_large_commit_is_merged_in_steps(tmp_path, monkeypatch):
 @pytest.mark.parametrize("is_flushed", [False, True])
 def test_a_large_value_is_read_for_one_client_per_step(is_flushed):
     """A client's later requests wait for its read."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peers, reader = [roomy_client(single) for _ in range(3)], single.client()
     peers[0].ok(zk.create("/a", VALUE))
     if is_flushed:
@@ -269,7 +269,7 @@ def test_a_large_value_is_read_for_one_client_per_step(is_flushed):
 
 def test_a_queued_read_of_a_large_value_returns_the_value_written_meanwhile():
     """The watch is set together with the reply, so the client misses no change."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     reader, writer = single.client(), roomy_client(single)
     writer.ok(zk.create("/a", VALUE))
     for _ in range(50):  # The read waits behind these jobs.
@@ -286,7 +286,7 @@ def test_a_queued_read_of_a_large_value_returns_the_value_written_meanwhile():
 
 def test_live_and_replayed_events_include_a_large_previous_value():
     """The previous value is read from the flushed tree."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     writer, live, late = roomy_client(single), [single.client(), single.client()], single.client()
     start = writer.ok(zk.create("/a", VALUE)).zxid
     single.store.machine.flush_tree()
@@ -356,7 +356,7 @@ def disturb(log, how, steps):
 def test_a_large_get_is_audited():
     """Large values use ``value_reply``, which the audit log's codec must implement too."""
     records = Records()
-    single = Single(step_ms=ONE_STEP, feature_level=2, audit=Audit(records, reads=True))
+    single = Single(step_ms=ONE_STEP, audit=Audit(records, reads=True))
     peer = roomy_client(single)
     peer.ok(zk.create("/a", VALUE))
 
@@ -370,7 +370,7 @@ def test_a_large_get_is_audited():
 @pytest.mark.parametrize("is_inherited", [False, True])
 def test_a_long_write_that_waited_for_the_window_sees_the_current_acls(is_inherited):
     """Another session changes the ACL after the write was encoded, and before it is proposed."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     writer, flood = single.client() if is_inherited else zk.zoo(single), single.client()
     flood.call(create("/q"))
     later = (Acl(5, "world", "anyone"),)
@@ -401,7 +401,7 @@ def test_a_long_write_that_waited_for_the_window_sees_the_current_acls(is_inheri
 
 @pytest.mark.parametrize("iterations", range(8))
 def test_if_a_disconnect_drops_a_write_during_its_check_later_writes_are_dropped_too(iterations):
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer = zk.zoo(single)
     peer.ok(zk.create("/q"))
     peer.send(zk.create("/zookeeper/quota/q", acl=[(1, "world", "anyone")]), zk.create("/after"))
@@ -418,7 +418,7 @@ def test_if_a_disconnect_drops_a_write_during_its_check_later_writes_are_dropped
 def test_a_write_with_an_unresolved_long_acl_is_dropped_when_its_client_disconnects(monkeypatch):
     """Resolving the ACL in one step could take 760 ms. The next write is dropped too."""
     single, checked = (
-        Single(step_ms=ONE_STEP, feature_level=2),
+        Single(step_ms=ONE_STEP),
         count_calls(monkeypatch, acl_validation, "_is_valid"),
     )
     peer = single.client()
@@ -439,7 +439,7 @@ def test_expansion_of_auth_entries_stops_at_the_write_size_limit(monkeypatch, en
     """
     monkeypatch.setattr(auth, "WRITE_BYTES_MAX", 100_000)
     single, checked = (
-        Single(step_ms=ONE_STEP, feature_level=2),
+        Single(step_ms=ONE_STEP),
         count_calls(monkeypatch, acl_validation, "Acl"),
     )
     peer = zk.zoo(single)
@@ -463,7 +463,7 @@ def cold_acls():
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
 def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls, perms):
     """In one step, this work would take 50 ms."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer, acl = single.client(), (*SECRET_ACL, Acl(perms, "world", "anyone"))
     peer.call(rq.Create("/a", b"", acl, 0, 0))
     cold_acls()
@@ -488,7 +488,7 @@ def test_a_long_acl_is_decoded_indexed_and_sent_in_steps(monkeypatch, cold_acls,
 
 @pytest.mark.parametrize("perms", [ALL, READ], ids=["whole", "redacted"])
 def test_a_long_acl_is_encoded_in_steps_for_a_zookeeper_client(monkeypatch, perms):
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     acl = (*SECRET_ACL, Acl(perms, "world", "anyone"))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
 
@@ -514,7 +514,7 @@ def test_a_long_acl_is_encoded_in_steps_for_a_zookeeper_client(monkeypatch, perm
 def test_get_acl_uses_the_new_acl_if_a_long_acl_changes_while_it_is_loaded(
     monkeypatch, write, code
 ):
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     reader, writer = single.client(), single.client()
     writer.call(rq.Create("/a", b"", (*SECRET_ACL, *OPEN), 0, 0))
 
@@ -536,7 +536,7 @@ def test_get_acl_uses_the_new_acl_if_a_long_acl_changes_while_it_is_loaded(
 
 def test_set_acl_loads_the_old_long_acl_in_steps(monkeypatch, cold_acls):
     """Apply checks the write's permission against the old ACL."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer = single.client()
     peer.call(rq.Create("/a", b"", ACL, 0, 0))
     cold_acls()

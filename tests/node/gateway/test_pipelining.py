@@ -11,7 +11,6 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import StorageError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import COMMAND_BYTES_MAX, CONNECTION_OUTBOX_BYTES_MAX, MIB
 from tests.support.node import single as native
 from tests.support.node.failing_apply import fails_with
@@ -42,7 +41,7 @@ from tests.support.node.zookeeper import (
 @pytest.fixture(params=[0, 1], ids=["idle", "busy"])
 def single(request):
     """A busy server's time slices end after a few steps."""
-    single = Single(step_ms=request.param, feature_level=FEATURE_LEVEL)
+    single = Single(step_ms=request.param)
     peer = zoo(single)
     peer.ok(create("/a", b"old"))
     peer.ok(create("/b"))

@@ -7,7 +7,6 @@ from puresasl.client import SASLClient
 
 from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, OverloadedError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.kerberos import Step, UnverifiedTokenError, ticket_id
 from coord.node.gateway.auth import throttle
 from tests.support.node import zookeeper as zk
@@ -43,7 +42,7 @@ class Acceptor:
 @pytest.fixture
 def single(hashes):
     """The user orders logs in with Kerberos, and ann with a password."""
-    made = Single(feature_level=FEATURE_LEVEL, kerberos=Acceptor(), kerberos_require_account=True)
+    made = Single(kerberos=Acceptor(), kerberos_require_account=True)
     operate(made, "add_user", name="orders")
     operate(made, "add_user", name="ann", password="old", sasl=True)
     return made

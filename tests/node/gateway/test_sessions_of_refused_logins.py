@@ -9,7 +9,6 @@ from puresasl.client import SASLClient
 
 from coord.model import requests as rq
 from coord.model.errors import OverloadedError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.kerberos import Step
 from coord.model.networks import LOCAL_SOCKET
 from coord.node.gateway.auth import throttle
@@ -33,7 +32,7 @@ class Acceptor:
 
 @pytest.fixture(params=[False, True], ids=["optional", "required"])
 def single(hashes, request):
-    made = Single(feature_level=FEATURE_LEVEL, kerberos=Acceptor(), auth_required=request.param)
+    made = Single(kerberos=Acceptor(), auth_required=request.param)
     operate(made, "add_user", password="open sesame", sasl=True, kerberos=True)
     return made
 

@@ -7,7 +7,6 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import NoAuthError
-from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway.reads import short_listings
 from coord.store.query.reader import TreeReader
 from tests.support.node import zookeeper as zk
@@ -90,7 +89,7 @@ def test_the_cache_is_bounded(single, monkeypatch):
 @pytest.mark.uncompiled
 def test_a_few_huge_names_are_read_in_slices(monkeypatch):
     """A directory counts as small by its size in bytes, not only by its number of children."""
-    single = Single(feature_level=FEATURE_LEVEL)
+    single = Single()
     single.pass_ms(3_000)
     peer, native = zk.zoo(single), single.client()
     names = [f"{number:02}" + "n" * 300_000 for number in range(12)]

@@ -69,7 +69,7 @@ def test_requests_complete_even_if_their_acls_are_evicted_before_they_resume():
     """The step of one request can finish loading the ACL of another, and later loads then evict
     that ACL.
     """
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peers = [single.client() for _ in range(100)]
     for number, peer in enumerate(peers):
         peer.call(rq.Create(f"/{number}", b"", users(number, 250 if number else 600), 0, 0))
@@ -81,7 +81,7 @@ def test_requests_complete_even_if_their_acls_are_evicted_before_they_resume():
 
 def test_a_replay_under_a_long_acl_catches_up_with_a_continuous_writer():
     """Later requests of the connection wait for the replay."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     writer, watcher = single.client(), single.client()
     since = writer.call(rq.Create("/a", b"", users("a", 3_500), 0, 0)).revision
     written = writer.call(put("/a", b"")).xid
@@ -128,7 +128,7 @@ def test_the_error_message_of_a_failed_write_loads_no_long_acl(world):
 
 def test_the_error_messages_of_one_batch_load_a_limited_number_of_acl_entries(monkeypatch):
     """Each ACL alone is short enough to be loaded in one step."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer, paths = single.client(), [f"/{n}" for n in range(30)]
     for path in paths:
         peer.call(rq.Create(path, b"", users(path, 100), 0, 0))

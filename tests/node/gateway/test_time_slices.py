@@ -76,7 +76,7 @@ def test_a_slow_slice_is_logged_with_its_request(monkeypatch, caplog):
 )
 def test_every_slow_slice_of_a_queued_read_is_logged_with_its_session(read, named, caplog):
     """Queued reads share one job, so the job alone does not identify the session."""
-    single = Single(feature_level=2)
+    single = Single()
     acl = (Acl(ALL, "world", "anyone"), *(Acl(ALL, "digest", f"{n:0200}:x") for n in range(2_000)))
     single.client().call(rq.Create("/a", b"", acl, 0, 0))
     peer = zk.zoo(single)

@@ -19,7 +19,7 @@ SMALL = put("/a", b"x")
 @pytest.fixture
 def single():
     """A server with the znode /a."""
-    made = Single(feature_level=2)
+    made = Single()
     made.client().call(create("/a"))
     return made
 
@@ -84,7 +84,7 @@ def test_the_window_limits_the_number_of_pipelined_small_writes():
     ids=["path", "ACL"],
 )
 def test_paths_and_acls_count_towards_the_size_of_a_write(heavy):
-    single = Single(feature_level=2)
+    single = Single()
     zk.zoo(single).send(*[heavy] * 4)
 
     assert single.node.gateway.window.writes_in_flight == 1

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, NoAuthError
-from coord.model.features import FEATURE_LEVEL
 from tests.support.node.single import Peer
 
-REQUIRED = {"feature_level": FEATURE_LEVEL, "auth_required": True}
+REQUIRED = {"auth_required": True}
 ANN = b"ann:open sesame"
 DENIED = NoAuthError.code
 FAILED = AuthFailedError.code

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway.auth.identity import digest_of
 from coord.server.http.common.trust import Trust
 from tests.server.http.api.conftest import ANN, BOB, ROOT
@@ -46,7 +45,6 @@ async def test_a_dry_run_lists_the_permissions_that_the_caller_would_lose(api, a
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api", [{"feature_level": FEATURE_LEVEL}], indirect=True)
 async def test_a_dry_run_takes_the_callers_roles_into_account(api):
     """An admin grant overrides every ACL, and a write grant does not allow ACL changes."""
     await api.post("/v1/nodes/a", {})

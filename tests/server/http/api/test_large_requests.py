@@ -95,7 +95,6 @@ def _calls_per_turn(api, monkeypatch, owner, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_a_long_acl_is_converted_over_several_event_loop_iterations(api, monkeypatch):
     """Converting 20,000 entries at once takes more than 100 ms."""
     api.single.client().call(create("/a"))
@@ -112,7 +111,6 @@ async def test_a_long_acl_is_converted_over_several_event_loop_iterations(api, m
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_a_long_acl_is_decoded_while_its_response_is_encoded(api, monkeypatch):
     """Neither the reply's entries nor their JSON forms exist all at once."""
     acl = (*(Acl(ALL, "ip", f"::{n}") for n in range(9_000)), *OPEN)

@@ -503,7 +503,6 @@ async def test_earlier_deletes_are_not_reported_if_nothing_is_missing(api, kind)
     assert (await previewed(api, good))[0]["earlier_deletes"] is None
 
 
-@pytest.mark.parametrize("api", [{"feature_level": 3}], indirect=True)
 async def test_a_compacted_revision_gets_410_with_advice_to_use_a_backup(api):
     """The oldest revision that /v1/cluster reports still works on each route."""
     made(api)

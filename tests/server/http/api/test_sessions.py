@@ -206,7 +206,6 @@ async def test_a_request_succeeds_after_a_handshake_has_timed_out(api, monkeypat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_many_ephemeral_znodes_are_counted_but_not_all_listed(api):
     """Reading them all for a page of sessions would block the event loop."""
     large, small = api.single.client(), api.single.client()
