@@ -44,8 +44,7 @@ _FIRST_ANSWER_S: Final = 10.0
 """How long startup may wait for pending first dials to peers, even if the usual wait is shorter."""
 _SERVING_AS_COPY: Final = "the source cluster is running at other addresses: serving as a copy"
 
-# JSON logs carry this name, and operators may filter on it. Keep it as in older releases.
-log = logging.getLogger("coord.app.takeover")
+log = logging.getLogger(__name__)
 
 
 def has_quorum(former: FormerCluster, clusters: Mapping[NodeId, str]) -> bool:

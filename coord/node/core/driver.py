@@ -76,9 +76,11 @@ class Driver:
         """The timer for proposing ahead. Only the next batch clears it, so if the timer has fired
         without proposing, the commands wait until the log writes have finished."""
         self.applier = Applier(
-            raft, store, loop, scheduler, events, self.wake, self._wake_for_work, self.fail
+            raft, store, loop, scheduler, events, self.wake, self._on_applied, self.fail
         )
         self.snapshots = SnapshotTransfer(raft, store, self.applier, events, self.wake, self.fail)
+        self._opened_term: Term | None = None
+        """The latest term for which ``_open_term`` has queued the first commands."""
         self._stamp_term: Term | None = None
         self._stamp_base_ms = 0
         self.proposed = 0
@@ -139,6 +141,17 @@ class Driver:
             self.outbox.gathered or self.proposals.commands or self.raft.has_ready()
         ):
             self.wake()
+
+    def _on_applied(self) -> None:
+        self._open_term()
+        self._wake_for_work()
+
+    def _open_term(self) -> None:
+        """Once a new leader accepts proposals, put its first commands ahead of those that have
+        arrived since the election."""
+        if self.accepts_proposals and self._opened_term != self.raft.term:
+            self._opened_term = self.raft.term
+            self.proposals.add_first(self._events.first_commands())
 
     def queues(self) -> dict[str, int]:
         return {
@@ -231,6 +244,7 @@ class Driver:
         flush."""
         if not self.accepts_proposals:
             return
+        self._open_term()  # ``accepts_proposals`` can become true before a batch is reported.
         stamp, batch = self._stamp(), self.proposals.next_batch()
         # Raft refuses if too much is uncommitted, or during a leadership transfer.
         if self.raft.propose([stamp + command for command in batch]) is not None:

@@ -19,6 +19,11 @@ class DriverEvents(Protocol):
         """The driver is about to process its queued input. The implementation should hand its
         pending commands and reads to the driver now, so that they are processed with that input."""
 
+    def first_commands(self) -> list[bytes]:
+        """The commands that must precede all others of this leader's term. Called once per term,
+        when the leader has applied all earlier terms."""
+        ...
+
     def on_membership(self) -> None:
         """An appended entry, a truncation or a snapshot may have changed the configuration."""
 

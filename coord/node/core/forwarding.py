@@ -12,12 +12,18 @@ ordered link as commands. The leader answers a batch with its *log end*: the ind
 will reach with the commands accepted so far. Once this server has applied that index, a command
 that was sent before the batch and is still unapplied must be lost, unless a membership entry
 overtook it.
+
+A follower withholds its commands until it has applied SERVING_LEVEL. A leader of the previous
+release may hold a lower level, at which they would not have their intended effect.
 """
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Final
 
+from coord.model.errors import NotReadyError
+from coord.model.features import SERVING_LEVEL
 from coord.node.peers.messages import Forward, ForwardRefused
 from coord.raft.types import NO_NODE, NodeId
 
@@ -29,9 +35,13 @@ if TYPE_CHECKING:
 
 RESEND_MS: Final = 50
 PROGRESS_CHECK_MS: Final = 500
+LEVEL_CHECKS_MAX: Final = 4
+"""A leader that stays below SERVING_LEVEL for this many checks is not about to raise the level."""
 FORWARD_BYTES_MAX: Final = 256 * 1024
 """The size limit of one Forward message, unless a single command is larger. The leader can propose
 commands only when their whole message has arrived, so no message should take long to transmit."""
+
+log = logging.getLogger(__name__)
 
 
 class Forwarder:
@@ -64,6 +74,11 @@ class Forwarder:
         self._log_end: int | None = None
         """The index that must be applied before the suspected commands count as lost. It is set
         when the leader first answers a batch after ``_doubted_after``."""
+        self._has_withheld = False
+        self._level_checks = 0
+        """How many checks in a row have found that the leader keeps the level too low."""
+        self._committed = 0
+        """The commit index at the last ``check_level``."""
         self.resends = 0
 
     def forward(self, command: bytes) -> None:
@@ -82,7 +97,9 @@ class Forwarder:
                 self.resend_later()
             return
         leader = self._driver.raft.leader
-        if leader != NO_NODE:
+        if self._level < SERVING_LEVEL:
+            self._has_withheld = True
+        elif leader != NO_NODE:
             for part in _parts(batch):
                 self._driver.post(leader, Forward(part))
 
@@ -124,11 +141,7 @@ class Forwarder:
 
     def on_log_end(self, batch: int, log_end: int) -> None:
         """Resend the commands if the leader's answer to a batch of session heartbeats shows that
-        they were lost.
-
-        A leader of an older release gives 0 for ``log_end``. This server's last index is then used
-        instead, at the risk of a needless resend.
-        """
+        they were lost."""
         if self._doubted_after is None or batch <= self._doubted_after:
             return
         raft = self._driver.raft
@@ -136,6 +149,42 @@ class Forwarder:
             self._log_end = max(log_end, raft.last_index)
         if raft.applied_index >= self._log_end and (self._was_dropped or not self._has_progressed):
             self.resend()
+
+    # --- a feature level that is too low --------------------------------------------------------
+
+    @property
+    def _level(self) -> int:
+        return self._driver.store.machine.feature_level
+
+    def on_applied(self) -> None:
+        if self._has_withheld and self._level >= SERVING_LEVEL:
+            self._has_withheld = False
+            self.resend()
+
+    def check_level(self) -> None:
+        """Notice a leader that keeps the level too low. Called every PROGRESS_CHECK_MS.
+
+        At level 0, the leader of a new cluster waits for a member, and there is nothing to
+        finalize. A server that has not applied an entry of the leader's term, or all that was
+        committed at the previous check, is merely behind.
+        """
+        raft, machine = self._driver.raft, self._driver.store.machine
+        follows = raft.leader != NO_NODE and not raft.is_leader
+        is_current = machine.applied_term == raft.term and machine.applied_index >= self._committed
+        is_low = follows and is_current and 0 < self._level < SERVING_LEVEL
+        self._committed = raft.commit
+        self._level_checks = self._level_checks + 1 if is_low else 0
+        if self._level_checks == LEVEL_CHECKS_MAX:
+            log.warning("refusing sessions and writes", extra={"cause": str(self.refusal())})
+
+    def refusal(self) -> NotReadyError | None:
+        """The error for a request that needs a log entry, while the leader keeps the level low."""
+        if self._level_checks < LEVEL_CHECKS_MAX or self._level >= SERVING_LEVEL:
+            return None
+        return NotReadyError(
+            f"this server needs feature level {SERVING_LEVEL}, but the cluster is at level"
+            f" {self._level}: run `coord upgrade finalize`"
+        )
 
     # --- the leader's side ----------------------------------------------------------------------
 

@@ -27,6 +27,11 @@ class Proposals:
         self._bytes += sum(map(len, commands))
         return True
 
+    def add_first(self, commands: list[bytes]) -> None:
+        """Queue commands ahead of all others, even if the queue is full."""
+        self.commands[:0] = commands
+        self._bytes += sum(map(len, commands))
+
     def clear(self) -> None:
         """Drop the commands. Servers resend their clients' writes to the next leader."""
         self.commands.clear()

@@ -46,9 +46,6 @@ class AppliedBatch:
     over_quota: dict[str, str]
     """A warning message for each soft or hard quota that a write ran into. The key is the root of
     the quota's subtree."""
-    restarted: list[str]
-    """The znodes whose sequence counter restarted at 0, as it does below feature level 4. A znode
-    stays listed even if its transaction then failed."""
     missing_grants: dict[int, tuple[str, str] | None]
     """The writes that ``Tree.require_role`` refused with NoAuthError, one per session. Maps the
     session (0 if the write had none) to the (access, path) that the user lacked."""
@@ -66,7 +63,6 @@ class AppliedBatch:
         self.results = []
         self.changes = []
         self.over_quota = {}
-        self.restarted = []
         self.missing_grants = {}
         self.unread = {}
         self.parts = []
@@ -77,7 +73,6 @@ class AppliedBatch:
         self.results += later.results
         self.changes += later.changes
         self.over_quota |= later.over_quota
-        self.restarted += later.restarted
         self.missing_grants.update(later.missing_grants)
         self.unread |= later.unread
         self.parts += later.parts

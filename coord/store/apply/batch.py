@@ -214,7 +214,6 @@ class ApplyContext:
         batch, tree, added, totals = self.batch, self.tree, self.totals, self.txn.env.totals
         batch.last, batch.term = self.index, term
         batch.changes, batch.unread, batch.over_quota = tree.changes, tree.unread, tree.over_quota
-        batch.restarted = tree.restarted
         batch.missing_grants = tree.missing_grants
         totals.digest += added.digest
         totals.size += added.size

@@ -88,11 +88,9 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
             _raise_feature_level(ctx, *arguments)
         case commands.EDIT_ACCOUNTS:
             yield from edit_accounts(ctx, *arguments)
-        # LEVEL_BARRIER, DROP_HISTORY and COUNT_SUBTREE serve as barriers
-        # (``commands.level_barrier``). A barrier is logged before the feature level is raised, and
-        # stops any release that lacks the new level. After a downgrade, such a release would not
-        # apply a barrier that the tree already includes. ``require_level`` therefore raises the
-        # tree's format version, which makes that release refuse the tree.
+        # Old logs hold a barrier before each raise, which stopped the releases that lacked the new
+        # level: COUNT_SUBTREE for level 2, DROP_HISTORY for level 3, and then LEVEL_BARRIER. Each
+        # also raises the tree's format version.
         case commands.LEVEL_BARRIER:
             _require_support(ctx, *arguments)
             ctx.require_level(*arguments)

@@ -156,7 +156,7 @@ class Tree:
 
     ``changes`` collects the whole batch's changes for watchers, and ``row`` the current entry's
     packed changes for the journal. ``limited`` holds the roots of the subtrees with a quota.
-    ``AppliedBatch`` describes ``over_quota``, ``restarted``, ``missing_grants`` and ``unread``.
+    ``AppliedBatch`` describes ``over_quota``, ``missing_grants`` and ``unread``.
     """
 
     __slots__ = (
@@ -192,7 +192,6 @@ class Tree:
         "over_quota",
         "packed_acl",
         "reap",
-        "restarted",
         "row",
         "session",
         "sessions",
@@ -275,7 +274,6 @@ class Tree:
         self.changes: list[Change] = []
         self.row: list[bytes] = []
         self.over_quota: dict[str, str] = {}
-        self.restarted: list[str] = []
         self.missing_grants: dict[int, tuple[str, str] | None] = {}
         self.acl_bytes = 0
         """The bytes of ACLs processed, plus an equivalent for some other slow work. Even a short
@@ -515,8 +513,6 @@ class Tree:
             raise missing("nodes", key, f"{self._last_parent.decode()}, which has children")
         cversion, aversion, owner, length, children, _ = _unpack_children(record, CHILDREN_AT)
         created = children_created(cversion, children) + max(added, 0)
-        if created > INT32_MAX and self._counters_wrap:
-            self.restarted.append(self._last_parent.decode())
         cversion = cversion_of(self._bounded(created), children + added)
         counts: bytes = _pack_children(
             cversion, aversion, owner, length, children + added, self.index
