@@ -6,21 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.model.features import FEATURE_LEVEL
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import now_ms
 
 
 @pytest.fixture
-def feature_level():
-    """The cluster's feature level. ``helpers.on_both_lock_paths`` overrides it."""
-    return FEATURE_LEVEL
-
-
-@pytest.fixture
-def cluster(feature_level) -> MemoryCluster:
+def cluster() -> MemoryCluster:
     """Three hosts that lead to one real server."""
-    return MemoryCluster(feature_level)
+    return MemoryCluster()
 
 
 @pytest.fixture

@@ -8,14 +8,13 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import NotReadyError, OperationTimeoutError, SessionExpiredError
-from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway.watches import subtrees
 from coord.protocol.native.client import Reply
 from coord.raft import Incarnation, Member, NodeId
 from coord_client import Client, ConnectionState, Group, Lock
 from coord_client._network.cluster_choice import Identity
 from coord_client._network.survey import GRACE_S
-from tests.support.client.helpers import client_of, on_both_lock_paths, settle, until
+from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import fast_in_virtual_time, now_ms
 from tests.support.node.single import Moved, NoPeers, create
@@ -33,9 +32,9 @@ class Unreachable(NoPeers):
 class Network:
     """Hosts n1 to n3 lead to cluster ``old`` until they are moved to ``new``."""
 
-    def __init__(self, new_id="new", feature_level=FEATURE_LEVEL):
-        self.old = MemoryCluster(feature_level, cluster_id=IDS["old"])
-        self.new = MemoryCluster(feature_level, cluster_id=IDS[new_id], seed=8)
+    def __init__(self, new_id="new"):
+        self.old = MemoryCluster(cluster_id=IDS["old"])
+        self.new = MemoryCluster(cluster_id=IDS[new_id], seed=8)
         self.moved = set()
 
     def move(self, *hosts):
@@ -229,13 +228,12 @@ def test_leaderless_cluster_has_a_quorum_if_most_voters_are_reachable(reached, h
     assert Identity.of(reply) == Identity("c", has_quorum)
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
-async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path(feature_level):
+async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path():
     """The path is missing if the new cluster is empty or was restored from a backup older than the
     lock.
     """
-    net = Network(feature_level=feature_level)
+    net = Network()
     async with client_of(net.old) as holder, net.client() as waiter:
         await Lock(holder, "/lock").acquire()
         waiting = asyncio.create_task(Lock(waiter, "/lock").acquire(10))

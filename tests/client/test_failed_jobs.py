@@ -215,7 +215,7 @@ async def test_failed_job_gets_a_backoff_even_if_its_worker_thread_is_still_runn
 
 
 def test_attempt_and_backoff_records_of_a_removed_item_are_deleted(client, path):
-    """Clients of earlier releases acknowledge an item without deleting these records."""
+    """An item that is deleted by hand leaves these records behind."""
     queue = client.work_queue(path, backoff_s=3_600)
     item = queue.put(b"")
     fail(queue.get())

@@ -9,7 +9,7 @@ import pytest
 from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.recipes import kind_of
 from coord_client import ForeignPathError, Group, LeaderElection, Lock
-from tests.support.client.helpers import before_grant, client_of, on_both_lock_paths, settle
+from tests.support.client.helpers import LOCK_ACLS, before_grant, client_of, settle
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time
 
@@ -51,7 +51,6 @@ def test_lock_and_election_reject_a_path_with_another_librarys_znode(name: str, 
     story()
 
 
-@on_both_lock_paths
 @in_virtual_time
 async def test_lock_rejects_a_znode_that_holds_application_data(cluster: MemoryCluster) -> None:
     async with client_of(cluster) as client:
@@ -62,7 +61,6 @@ async def test_lock_rejects_a_znode_that_holds_application_data(cluster: MemoryC
         assert (await client.get("/x")).data == b"precious"
 
 
-@on_both_lock_paths
 @in_virtual_time
 async def test_acquire_fails_if_a_kazoo_znode_appears_in_a_lock_that_is_in_use(
     cluster: MemoryCluster,
@@ -77,7 +75,6 @@ async def test_acquire_fails_if_a_kazoo_znode_appears_in_a_lock_that_is_in_use(
         assert await one.children("/x") == [KAZOO, *queue]
 
 
-@on_both_lock_paths
 @in_virtual_time
 async def test_waiting_contender_fails_if_a_kazoo_znode_appears_before_its_turn(
     cluster: MemoryCluster,
@@ -94,17 +91,17 @@ async def test_waiting_contender_fails_if_a_kazoo_znode_appears_before_its_turn(
         assert await one.children("/x") == [KAZOO]
 
 
-@on_both_lock_paths
+@pytest.mark.parametrize("acl", LOCK_ACLS)
 @in_virtual_time
 async def test_lock_is_released_if_a_kazoo_znode_appears_just_before_the_grant(
-    cluster: MemoryCluster,
+    cluster: MemoryCluster, acl
 ) -> None:
     """The znode appears after the last listing, so it can be detected only after the grant."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x"):
-            waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
+            waiting = asyncio.ensure_future(Lock(client, "/x", acl=acl).acquire())
             await asyncio.sleep(1)
-            before_grant(cluster, lambda: cluster.create(f"/x/{KAZOO}"))
+            before_grant(cluster, acl, lambda: cluster.create(f"/x/{KAZOO}"))
         with pytest.raises(ForeignPathError, match="kazoo"):
             await waiting
         await settle()

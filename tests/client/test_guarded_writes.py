@@ -8,7 +8,7 @@ import math
 import pytest
 
 from coord_client import ConnectionState, Lock, WorkQueue, errors
-from tests.support.client.helpers import client_of, on_both_lock_paths, until
+from tests.support.client.helpers import client_of, until
 from tests.support.client.virtual import fast_in_virtual_time
 
 
@@ -24,7 +24,6 @@ def write(client, hold):
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize("chroot", ["", "/app"])
 @pytest.mark.parametrize("is_sent", [False, True])
 @fast_in_virtual_time
@@ -48,7 +47,6 @@ async def test_pending_guarded_write_fails_when_the_lock_is_lost(cluster, chroot
         assert caught.value.definite is not is_sent
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_guarded_write_fails_after_the_lock_was_lost(cluster):
     """During an outage it fails at once and is never sent. While connected, the server
@@ -68,7 +66,6 @@ async def test_guarded_write_fails_after_the_lock_was_lost(cluster):
         assert await client.exists("/data") is None
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_guarded_write_succeeds_after_a_short_outage(cluster):
     async with client_of(cluster) as client, Lock(client, "/r") as hold:
@@ -78,7 +75,6 @@ async def test_guarded_write_succeeds_after_a_short_outage(cluster):
         assert await client.exists("/data")
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_pending_job_ack_fails_when_the_claim_is_lost(cluster):
     async with client_of(cluster) as client:

@@ -10,7 +10,7 @@ import pytest
 from coord_client import Client, LeaderElection, Lock, MultiLock, Semaphore
 from coord_client.errors import MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
-from tests.support.client.helpers import client_of, on_both_lock_paths
+from tests.support.client.helpers import client_of
 from tests.support.client.virtual import fast_in_virtual_time
 
 LOCKS = {
@@ -28,7 +28,6 @@ def blocking(cluster):
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize("kind", LOCKS)
 @pytest.mark.parametrize("timeout_s", [0, 30])
 @fast_in_virtual_time
@@ -43,7 +42,6 @@ async def test_hold_from_acquire_with_a_timeout_works_in_async_with(cluster, kin
         assert await lock.acquire_nowait() is not None
 
 
-@on_both_lock_paths
 @pytest.mark.parametrize("kind", LOCKS)
 @fast_in_virtual_time
 async def test_acquire_works_in_async_with_without_await(cluster, kind):
@@ -71,7 +69,6 @@ def test_hold_from_blocking_acquire_with_a_timeout_works_in_a_with_statement(
     assert lock.acquire_nowait() is not None
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_plain_with_on_an_asyncio_hold_raises_and_releases_the_lock(cluster):
     """The program has no other reference to the hold, so it could not release the lock itself."""
@@ -82,7 +79,6 @@ async def test_plain_with_on_an_asyncio_hold_raises_and_releases_the_lock(cluste
         assert await lock.acquire(timeout_s=30)
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_acquire_in_the_wrong_with_statement_raises_an_error_with_advice(cluster):
     """The lock is not acquired."""
@@ -96,7 +92,6 @@ async def test_acquire_in_the_wrong_with_statement_raises_an_error_with_advice(c
         assert await asyncio.create_task(lock.acquire_nowait())
 
 
-@on_both_lock_paths
 @pytest.mark.parametrize("method", ["acquire", "acquire_nowait"])
 @fast_in_virtual_time
 async def test_result_of_acquire_passes_inspect_iscoroutine(cluster, method):
@@ -118,7 +113,6 @@ async def test_async_with_on_a_blocking_hold_raises_and_releases_the_lock(blocki
     assert lock.acquire(timeout_s=30)
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_is_leader_reflects_winning_losing_and_resigning(cluster):
     """Two election objects on the same client have separate values."""

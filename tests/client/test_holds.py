@@ -15,7 +15,7 @@ from coord_client import Client, Hold, Lock
 from coord_client.connection import Link
 from coord_client.hosts import Host
 from coord_client.settings import SessionSettings
-from tests.support.client.helpers import LOCK_LEVELS, on_both_lock_paths, settle
+from tests.support.client.helpers import LOCK_ACLS, settle
 from tests.support.client.memory_cluster import Connection, MemoryCluster
 from tests.support.client.virtual import fast_in_virtual_time, in_virtual_time, now_ms
 
@@ -75,9 +75,9 @@ class Contender:
             if (on and kind in {"cut", "refuse"}) or (recovers and connection.has_gap):
                 connection.reset()
 
-    async def work(self) -> None:
+    async def work(self, acl) -> None:
         """Repeatedly acquire the lock and hold it for two session timeouts or until it is lost."""
-        lock = Lock(self.client, "/x")
+        lock = Lock(self.client, "/x", acl=acl)
         while True:
             async with lock as self.hold:
                 self.tokens.append(self.hold.token)
@@ -103,18 +103,18 @@ def _expire_without_grace(cluster: MemoryCluster, now_s: float) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # It takes three minutes on a heavily loaded machine.
 @settings(max_examples=40)
-@given(st.sampled_from(LOCK_LEVELS), OUTAGES)
+@given(st.sampled_from(LOCK_ACLS), OUTAGES)
 @fast_in_virtual_time
 async def test_at_most_one_client_holds_the_lock_under_random_network_faults(
-    feature_level: int, plan: list[tuple[int, str, float, float]]
+    acl, plan: list[tuple[int, str, float, float]]
 ) -> None:
     """Tokens only increase, and the lock is acquired again after the faults have ended."""
-    cluster = MemoryCluster(feature_level)
+    cluster = MemoryCluster()
     contenders = [Contender(cluster) for _ in range(CLIENTS)]
     loop = asyncio.get_running_loop()
     for contender in contenders:
         await contender.client.start()
-    tasks = [asyncio.ensure_future(contender.work()) for contender in contenders]
+    tasks = [asyncio.ensure_future(contender.work(acl)) for contender in contenders]
     tasks += [
         asyncio.ensure_future(_outage(contenders[who], kind, at_s, length_s))
         for who, kind, at_s, length_s in plan
@@ -159,7 +159,6 @@ class Machine:
         )
 
 
-@on_both_lock_paths
 @in_virtual_time
 async def test_holder_detects_the_lost_lock_promptly_after_a_system_suspend(
     cluster: MemoryCluster,

@@ -163,7 +163,7 @@ sys.addaudithook(lambda event, arguments: event == "import" and print(arguments[
 config.start()
 hold = lock.acquire()
 print("held", flush=True)
-assert hold.wait_lost(60)
+assert hold.wait_lost(timeout_s=60)
 lock.acquire(60)
 config.wait_for(client.put("/config", b"a = 1").mzxid, timeout_s=60)
 if os.fork() == 0:
@@ -173,7 +173,7 @@ os.wait()
 def work(partition):
     print("stopping", flush=True)
     os.kill(os.getpid(), signal.SIGTERM)
-    partition.wait_lost(60)
+    partition.wait_lost(timeout_s=60)
 
 partitioner.run(work)
 """

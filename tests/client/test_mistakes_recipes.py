@@ -31,7 +31,7 @@ from coord_client import (
 )
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
-from tests.support.client.helpers import WRONG_WITH, client_of, on_both_lock_paths
+from tests.support.client.helpers import WRONG_WITH, client_of
 from tests.support.client.virtual import fast_in_virtual_time
 
 SELF_WAIT = "already holds; locks are not reentrant"
@@ -286,7 +286,6 @@ CONFLICTS = [
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize(("outer", "inner"), CONFLICTS)
 @fast_in_virtual_time
 async def test_task_that_waits_for_a_lock_it_already_holds_gets_one_warning(
@@ -360,7 +359,6 @@ async def _client_not_started(client, _):
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize(
     ("mistake", "advice"),
     [
@@ -402,7 +400,6 @@ async def test_waiting_for_another_task_logs_no_self_deadlock_warning(cluster, c
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize(
     ("outer", "inner"),
     [
@@ -421,7 +418,6 @@ def test_thread_that_waits_for_a_lock_it_already_holds_gets_a_warning(blocking, 
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 def test_waiting_for_another_thread_logs_no_self_deadlock_warning(blocking, caplog):
     """The threads share a client, but not their holds."""
     with blocking.lock("/r"), ThreadPoolExecutor(1) as other, pytest.raises(OperationTimeoutError):

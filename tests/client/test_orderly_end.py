@@ -35,7 +35,7 @@ from coord_client._holds import executors
 from coord_client._holds.executors import busy_threads
 from coord_client.sync import OperationCancelledError, SyncClient
 from tests.client.scheduling import StuckPool
-from tests.support.client.helpers import client_of, on_both_lock_paths
+from tests.support.client.helpers import client_of
 from tests.support.client.memory_cluster import Connection
 from tests.support.client.virtual import fast_in_virtual_time
 from tests.support.polling import HANG_AFTER_S, repeat_for, until, wait_until
@@ -170,7 +170,6 @@ async def abandon(step):
         await asyncio.wait_for(call, 0)
 
 
-@on_both_lock_paths
 @pytest.mark.parametrize("is_same_object", [False, True])
 async def test_reacquiring_a_lock_waits_for_the_callers_abandoned_executor_call(
     cluster, step, is_same_object
@@ -184,7 +183,6 @@ async def test_reacquiring_a_lock_waits_for_the_callers_abandoned_executor_call(
             assert step.may_end.is_set()
 
 
-@on_both_lock_paths
 async def test_abandoned_executor_call_keeps_the_lock_only_for_stop_timeout_s(
     cluster, caplog, step
 ):
@@ -261,7 +259,6 @@ def test_connect_rejects_an_invalid_stop_timeout(seconds):
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize("ending", ["cancel", "timeout around", "timeout inside"])
 async def test_lock_is_kept_until_its_call_in_anyios_thread_pool_ends(cluster, step, ending):
     """FastAPI's ``run_in_threadpool`` uses that pool. Another request's call does not delay the
@@ -297,7 +294,6 @@ async def test_lock_is_kept_until_its_call_in_anyios_thread_pool_ends(cluster, s
             await other
 
 
-@on_both_lock_paths
 async def test_lock_is_kept_for_a_call_that_anyios_timeout_abandons(cluster, step):
     """The TimeoutError from anyio has the cancellation as its ``__context__``, and no
     ``__cause__``.
@@ -337,7 +333,6 @@ async def test_lock_block_does_not_wait_for_an_executor_call_after_an_explicit_r
         await call
 
 
-@on_both_lock_paths
 @pytest.mark.parametrize("is_default", [False, True])
 async def test_executor_call_that_is_cancelled_before_it_starts_does_not_keep_the_lock(
     cluster, step, is_default
@@ -748,7 +743,6 @@ def test_session_stays_open_after_the_clients_block_until_slow_work_ends(cluster
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 @pytest.mark.parametrize("error", [None, OSError, KeyboardInterrupt])
 def test_lock_is_kept_for_a_thread_pool_call_only_after_keyboard_interrupt(cluster, step, error):
     """The lock's block must still exit, because this program stops the call only afterwards."""

@@ -17,7 +17,7 @@ from coord_client import (
     errors,
 )
 from coord_client.sync import SyncClient
-from tests.support.client.helpers import client_of, on_both_lock_paths
+from tests.support.client.helpers import client_of
 from tests.support.client.virtual import fast_in_virtual_time, now_ms
 
 
@@ -240,7 +240,6 @@ async def test_program_started_during_an_outage_joins_and_leads_once_the_cluster
     await asyncio.wait([service])
 
 
-@on_both_lock_paths
 @fast_in_virtual_time
 async def test_tasks_that_share_a_lock_object_never_run_their_blocks_concurrently(cluster):
     """This holds even after a session expiry. A cancelled waiter does not block the others."""
@@ -282,21 +281,13 @@ def test_threads_can_share_a_lock_object_but_cannot_reenter_it(cluster):
 
 
 async def test_wait_lost_has_the_same_keywords_in_both_clients(cluster):
-    """The deprecated positional argument still means ``margin_s`` in the asyncio client and
-    ``timeout_s`` in the blocking client.
-    """
     cases = [{"timeout_s": 0, "margin_s": 1}, {"timeout_s": 0, "margin_s": 60}]
     async with Client(cluster.connect_string, dial=cluster.dial) as client:
         hold = await Lock(client, "/l").acquire()
         assert [await hold.wait_lost(**case) for case in cases] == [False, True]
-        with pytest.warns(DeprecationWarning, match="write margin_s=60") as first:
-            assert await hold.wait_lost(60)
     with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
         hold = client.lock("/l").acquire()
         assert [hold.wait_lost(**case) for case in cases] == [False, True]
-        with pytest.warns(DeprecationWarning, match="write timeout_s=0.001") as second:
-            assert not hold.wait_lost(0.001)
-    assert first[0].filename == second[0].filename == __file__
 
 
 @fast_in_virtual_time

@@ -9,14 +9,12 @@ import threading
 import pytest
 
 from coord.model.acl import ALL, CREATE, DELETE, OPEN, READ, Acl
-from coord.model.features import FEATURE_LEVEL
 from coord_client import Client, ExclusiveWork, LeaderElection, WorkQueue, digest_id, errors
 from coord_client.sync import SyncClient
 from tests.support.client.helpers import client_of
 from tests.support.client.virtual import in_virtual_time
 
 ITEMS = [b"c", b"a", b"b"]
-on_old_and_new_clusters = pytest.mark.parametrize("feature_level", [2, FEATURE_LEVEL])
 
 
 async def drain(queue):
@@ -28,7 +26,6 @@ async def drain(queue):
     return found
 
 
-@on_old_and_new_clusters
 @pytest.mark.parametrize("count", range(4))
 @in_virtual_time
 async def test_items_and_transaction_commit_at_one_revision(cluster, count):
@@ -85,7 +82,6 @@ def outcomes(tmp_path, monkeypatch):
     return lambda: [line.split()[1] for line in path.read_text().splitlines()[1::2]]
 
 
-@on_old_and_new_clusters
 @pytest.mark.parametrize("batch", ["small", "large", "delayed", "first"])
 @in_virtual_time
 async def test_a_failed_guard_is_reported_as_refused_after_one_round_trip(cluster, outcomes, batch):
@@ -237,7 +233,6 @@ def acl_of(perms):
     ]
 
 
-@on_old_and_new_clusters
 @pytest.mark.parametrize(
     ("perms", "acl", "count"),
     [(ALL, None, 3), (READ | CREATE, None, 2), (READ | CREATE, acl_of(READ | CREATE), 3)],

@@ -10,12 +10,12 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import (
     ConnectionLostError,
+    LimitError,
     NoAuthError,
     NoNodeError,
     NotReadyError,
     OperationTimeoutError,
     OverloadedError,
-    UnimplementedError,
 )
 from coord.model.znode import CreateMode
 from coord_client._network.cluster_choice import IDENTIFY
@@ -306,7 +306,7 @@ async def test_read_sees_earlier_writes_that_were_rejected_and_retried(cluster, 
 
 
 @pytest.mark.parametrize("write", WRITES)
-@pytest.mark.parametrize("obstacle", ["compacted", "old server"])
+@pytest.mark.parametrize("obstacle", ["compacted", "refused"])
 @in_virtual_time
 async def test_without_history_a_resent_read_fails_only_if_a_later_own_write_affects_it(
     cluster, write, obstacle
@@ -316,7 +316,7 @@ async def test_without_history_a_resent_read_fails_only_if_a_later_own_write_aff
         if obstacle == "compacted":
             cluster.compact()
         else:
-            cluster.refusals(rq.Admin).extend([UnimplementedError("unknown request")] * 3)
+            cluster.refusals(rq.Admin).extend([LimitError("too much work")] * 3)
 
     cluster.create("/job")
     cluster.create("/other", b"old")

@@ -27,7 +27,6 @@ from coord.model.errors import (
 )
 from coord_client import Client, ConnectionState, CreateMode, Group, Lock, WatchStream
 from coord_client.sync import SyncClient
-from tests.support.client.helpers import on_both_lock_paths
 from tests.support.client.memory_cluster import MemoryCluster
 
 ROOT = Path(__file__).parents[2]
@@ -272,7 +271,6 @@ def test_operations_raise_before_start_and_after_close(cluster: MemoryCluster) -
         client.get("/")
 
 
-@on_both_lock_paths
 def test_close_fails_an_acquire_that_is_blocked_in_another_thread(cluster: MemoryCluster) -> None:
     client = client_of(cluster).start()
     hold = client.lock("/x").acquire()

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import subprocess
 import sys
@@ -14,12 +13,9 @@ from pathlib import Path
 import pytest
 
 from coord.cli.data.post_mortem import explain_session
-from coord.node.gateway.sessions.attach import Attachments
 from coord.testing import Cluster
-from coord_client import Lock, connect, sync
+from coord_client import connect, sync
 from coord_client.errors import MisuseError, OperationTimeoutError
-from tests.support.client.helpers import client_of
-from tests.support.client.virtual import fast_in_virtual_time
 
 PROGRAM = Path(__file__).parent / "programs" / "takeover.py"
 
@@ -58,27 +54,6 @@ def test_simulated_crash_ends_a_session_early_only_with_takeover_s():
         assert lost.wait_lost(timeout_s=30)
         assert observer.lock("/plain").holder().token == kept.token
         cluster.heal()
-
-
-@fast_in_virtual_time
-async def test_server_without_takeover_support_causes_one_warning_and_no_lost_hold(
-    cluster, caplog, monkeypatch
-):
-    current = Attachments._info
-
-    def older(self):
-        return {key: value for key, value in current(self).items() if key != "takeover"}
-
-    monkeypatch.setattr(Attachments, "_info", older)
-    async with client_of(cluster, takeover_ms=200) as client, Lock(client, "/lock") as hold:
-        for host in cluster.connect_string.split(","):
-            cluster.kill(host)
-        await asyncio.sleep(1)
-        assert hold.is_held
-        cluster.down.clear()
-        await client.wait_connected()
-    (warning,) = caplog.messages
-    assert "ignores takeover_s" in warning
 
 
 @pytest.mark.parametrize("value", [True, False, 0, -1, 800, "1s", math.nan, math.inf])

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord_client import OPEN, Client, ConnectionState, errors, sync
-from tests.support.client.helpers import on_both_lock_paths
 from tests.support.polling import until
 
 
@@ -29,7 +28,6 @@ def client(cluster, threads):
         yield started
 
 
-@on_both_lock_paths
 async def test_cancel_interrupts_acquire_and_leaves_the_lock_object_usable(client, threads):
     hold, lock = client.lock("/x", b"one").acquire(), client.lock("/x", b"two")
     for wait in (lock.acquire, lock.__enter__):
@@ -45,7 +43,6 @@ async def test_cancel_interrupts_acquire_and_leaves_the_lock_object_usable(clien
         assert hold.is_held
 
 
-@on_both_lock_paths
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="no signals to threads")
 def test_a_signal_handler_can_cancel_an_acquire(client, threads):
     """The handler runs on the thread that is waiting."""

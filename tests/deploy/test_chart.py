@@ -179,20 +179,11 @@ DOWN = {}
 REPAIRED_S = 1_000
 
 
-@pytest.fixture(params=["current image", "old image"])
-def _image(request, monkeypatch):
-    if request.param == "old image":
-        monkeypatch.setitem(sys.modules, "coord.model.stopping", None)
-
-
-in_each_image = pytest.mark.usefixtures("_image")
-
-
 def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, told=None):
     """When the hook returns, on a simulated clock. All servers are up from REPAIRED_S.
 
     ``state_at`` gives the pod's own checks, and the other pods' or None if DNS fails. ``more``
-    gives the fields of a pod's /readyz that release 0.4.0 does not have.
+    gives other fields of a pod's /readyz.
     """
     spec = importlib.util.spec_from_file_location("hook", CHART / "files" / "wait_for_quorum.py")
     hook = importlib.util.module_from_spec(spec)
@@ -212,6 +203,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, to
         checks = servers()[0][address]
         listed = [{"check": name, "ok": is_ok} for name, is_ok in checks.items()]
         body = {"ready": all(checks.values()), "checks": listed, "voters": voters}
+        body |= {"node": address, "reaches": range(4)}
         return body | more(address) if checks else {}
 
     hook.time = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
@@ -242,7 +234,6 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, to
         (3, NO_LEADER, None, "gives up"),
     ],
 )
-@in_each_image
 def test_a_deleted_pod_stays_only_while_the_quorum_needs_it(
     replicas, own, others, outcome, tmp_path
 ):
@@ -274,7 +265,6 @@ def test_the_hook_prefers_the_servers_voter_count_to_an_outdated_config_map(
 @pytest.mark.parametrize(
     ("votes", "reaches", "stopped_s"), [(True, [0, 1], 3), (True, [], None), (False, [0, 1], None)]
 )
-@in_each_image
 def test_the_hook_counts_only_voters_that_can_reach_each_other(votes, reaches, stopped_s, tmp_path):
     """Ready servers that reach only the leader could not elect its successor."""
 
@@ -290,7 +280,6 @@ def test_the_hook_counts_only_voters_that_can_reach_each_other(votes, reaches, s
 
 
 @pytest.mark.slow
-@in_each_image
 def test_the_hook_does_not_count_a_server_that_is_ready_only_briefly(tmp_path):
     """A server stays ready for a moment after it has begun to fall behind."""
 
@@ -304,7 +293,6 @@ def test_the_hook_does_not_count_a_server_that_is_ready_only_briefly(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("leader", ["own", 0])
-@in_each_image
 def test_the_hook_does_not_count_a_voter_that_often_stops_responding(leader, tmp_path):
     """Such a voter stays ready, but writes would stop once the majority depended on it."""
     times = []
@@ -381,7 +369,6 @@ def test_a_scaled_down_pod_keeps_running_until_coord_pod_answers_stop(own, tmp_p
 @pytest.mark.parametrize(
     ("others", "waits"), [([UP, DELETED], True), ([UP, UP], False), ([DELETED] * 2, False)]
 )
-@in_each_image
 def test_without_the_kubernetes_api_the_hook_does_not_count_other_deleted_pods(
     others, waits, tmp_path
 ):

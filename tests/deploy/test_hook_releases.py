@@ -1,6 +1,6 @@
-"""The chart's preStop hook can import its quorum rule from the image of another release.
+"""The chart's preStop hook can import its quorum rule from the image of the adjacent release.
 
-The hook falls back to a weaker rule if its import fails, so it would still seem to work.
+The released hook falls back to a weaker rule if its import fails, so it would still seem to work.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import shutil
 
 import pytest
 
-from tests.support.cluster.releases import CURRENT, source_of
+from tests.support.cluster.releases import CURRENT, NEWEST, source_of
 
 pytestmark = pytest.mark.slow
 HOOK = "deploy/helm/coord/files/wait_for_quorum.py"
@@ -42,8 +42,7 @@ print(sum(slept))
 
 @pytest.fixture
 def released(tmp_path_factory):
-    """The first release whose hook imports from the image."""
-    return source_of("0.6.0", tmp_path_factory)
+    return source_of(NEWEST, tmp_path_factory)
 
 
 def _stop_time(chart, image, directory):

@@ -36,9 +36,7 @@ def _opens_session(http):
 
 @pytest.mark.integration
 def test_a_server_sends_exactly_the_declared_keys(tmp_path):
-    """If a key is missing, ``coord doctor`` assumes an older server and silently skips
-    its check.
-    """
+    """If a key is missing, ``coord doctor`` fails or skips a check."""
     # This limit is reported only if it is below the limit on all connections.
     environment = {"COORD_LIMITS_CONNECTIONS_PER_ADDRESS_MAX": "10"}
     with contextlib.closing(Cluster(tmp_path, 1)) as cluster:

@@ -155,17 +155,28 @@ async def test_a_malformed_host_name_is_returned_as_an_error_for_that_address():
 @pytest.mark.parametrize(
     ("fields", "cause"),
     [
-        ({"refusal": "reworded", "refusal_cause": "no_users"}, Cause.NO_USERS),
-        ({"refusal": "reworded", "certificate": "CN=eve"}, Cause.CERTIFICATE_WITHOUT_USER),
-        ({"refusal": "reworded", "refusal_cause": "invented_later"}, Cause.LOGIN_REQUIRED),
-        ({"refusal": "authentication required, but no user exists yet: run"}, Cause.NO_USERS),
-        ({}, Cause.LOGIN_REQUIRED),
+        ({"refusal_cause": "no_users"}, Cause.NO_USERS),
+        (
+            {"refusal_cause": "login_required", "certificate": "CN=eve"},
+            Cause.CERTIFICATE_WITHOUT_USER,
+        ),
+        ({"refusal_cause": "invented_later"}, Cause.LOGIN_REQUIRED),
     ],
 )
 async def test_a_login_required_reply_is_mapped_to_its_cause(fields, cause):
-    """The last two cases are the replies of 0.5.0 and of earlier releases."""
-    async with _server(_frame(1, 0, 0, {"login_required": True, **fields})) as address:
+    async with _server(
+        _frame(1, 0, 0, {"login_required": True, "refusal": "reworded", **fields})
+    ) as address:
         assert (await ask.answer_of(address, requests.STATUS, 30)).cause is cause
+
+
+@pytest.mark.parametrize("path", ["/TLS/key", "/server 1", "/resolve"])
+async def test_no_cause_is_guessed_from_a_message(path):
+    text = f"znode {path} does not exist"
+    async with _server(_frame(1, NoNodeError.code, 0, text, None)) as address:
+        answer = await ask.answer_of(address, requests.MEMBERS, 30)
+
+    assert (answer.error, answer.cause) == (text, Cause.OTHER)
 
 
 async def test_auth_failed_has_the_cause_login_refused_whatever_its_message():

@@ -9,9 +9,7 @@ from click.testing import CliRunner
 
 from coord.cli.common import exits
 from coord.cli.root import root
-from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
-from coord.protocol.native import requests as native_requests
 from coord.testing import Cluster
 from coord_client import sync
 
@@ -76,8 +74,3 @@ def test_du_accepts_a_deleted_path_with_history_but_not_an_unknown_path(hosts):
     """The history of a deleted subtree still uses space."""
     assert counts(du(hosts, "/app/gone", "--json")) == [("/app/gone", 0)]
     assert "/app/typo does not exist" in du(hosts, "/app/typo", code=exits.NO_NODE).stderr
-
-
-def test_du_reports_the_required_version_if_the_server_lacks_the_opcode(hosts, monkeypatch):
-    monkeypatch.delitem(native_requests.OTHERS, rq.USAGE)
-    assert "newer than 0.3.0" in du(hosts, code=exits.REFUSED).stderr

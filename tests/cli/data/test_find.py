@@ -9,10 +9,8 @@ from click.testing import CliRunner
 
 from coord.cli.common import exits
 from coord.cli.root import root
-from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.node.admin import search
-from coord.protocol.native import requests as native_requests
 from coord.testing import Cluster
 from coord_client import sync
 
@@ -61,8 +59,3 @@ def test_exit_codes(hosts):
     assert "/typo does not exist" in find(hosts, "db1", "/typo", code=exits.NO_NODE).stderr
     assert "1 to 256 characters" in find(hosts, "", code=exits.USAGE).stderr
     assert "UTF-8" in find(hosts, "\udcff", code=exits.USAGE).stderr
-
-
-def test_find_reports_the_required_version_if_the_server_lacks_the_opcode(hosts, monkeypatch):
-    monkeypatch.delitem(native_requests.OTHERS, rq.SEARCH)
-    assert "newer than 0.3.0" in find(hosts, "db1", code=exits.REFUSED).stderr

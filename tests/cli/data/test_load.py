@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gzip
 import json
 import os
@@ -16,15 +15,13 @@ import pytest
 
 from coord.cli.common import exits
 from coord.model.acl import READ, Acl
-from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import MIB
 from coord.model.subtrees import Subtrees
 from coord.model.znode import CreateMode
 from coord.node.view import subtree_states
 from coord.testing import Cluster
-from coord_client import connect, digest_id, sync
+from coord_client import digest_id, sync
 from tests.cli.data.revert_world import LOCAL, OWN, World, on_terminal
-from tests.support.polling import wait_until
 from tests.support.snippets import blocks
 
 pytestmark = pytest.mark.slow
@@ -36,11 +33,6 @@ SECRET = "hunter2"
 
 def text_of(znodes, **keys):
     return json.dumps({"coord_export": 1, **keys, "znodes": znodes})
-
-
-async def feature_level(hosts):
-    async with connect(hosts) as client:
-        return (await client.admin.status())["feature_level"]
 
 
 class Site(World):
@@ -365,7 +357,6 @@ def test_the_diff_of_long_lines_shows_each_change_or_notes_that_there_are_more(s
 @pytest.mark.parametrize("grant", ["--write", "--admin"])
 def test_a_role_with_an_admin_grant_is_not_locked_out(site, grant):
     site.make(app=b"")
-    wait_until(lambda: asyncio.run(feature_level(site.hosts)) == FEATURE_LEVEL)
     site.run("role", "add", "deploy", grant, "/app")
     site.run("user", "add", "ci", "--role", "deploy", COORD_PASSWORD="ci-password")
     login = {"COORD_AUTH": site.run("token", "create", "ci").stdout}

@@ -20,10 +20,8 @@ from coord.cli.common import signals as waiting
 from coord.cli.common.context import Target
 from coord.cli.locks.job import Command
 from coord.cli.root import root
-from coord.model.features import FEATURE_LEVEL
 from coord_client import Client
 from coord_client.recipes import Lock
-from tests.support.client.helpers import on_both_lock_paths
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.polling import until
 
@@ -36,8 +34,8 @@ class Service:
     ``meanwhile`` is called once the file ``started`` exists.
     """
 
-    def __init__(self, directory: Path, feature_level: int) -> None:
-        self.cluster = MemoryCluster(feature_level)
+    def __init__(self, directory: Path) -> None:
+        self.cluster = MemoryCluster()
         self.started = directory / "started"
         self.meanwhile: Meanwhile | None = None
         self.holder_first = ""
@@ -66,15 +64,9 @@ class Service:
 
 
 @pytest.fixture
-def feature_level() -> int:
-    """The cluster's feature level. ``on_both_lock_paths`` overrides it."""
-    return FEATURE_LEVEL
-
-
-@pytest.fixture
-def service(tmp_path: Path, feature_level: int) -> Service:
+def service(tmp_path: Path) -> Service:
     """A service that has nothing in it."""
-    return Service(tmp_path, feature_level)
+    return Service(tmp_path)
 
 
 def _python(program: str) -> list[str]:
@@ -154,7 +146,6 @@ def test_sigterm_is_forwarded_to_the_command(service: Service) -> None:
 
 
 @pytest.mark.slow
-@on_both_lock_paths
 def test_next_client_waits_until_the_command_is_dead(service, monkeypatch) -> None:
     """Deleting the holder znode does not pass the lock on while the kill is under way."""
     kill, order = Command.kill, []
@@ -203,7 +194,6 @@ def test_an_ignored_sighup_stays_ignored_in_coord_lock_and_its_command(
     assert told.read_text(encoding="ascii") == "SIG_IGN"
 
 
-@on_both_lock_paths
 def test_sigint_while_waiting_for_the_lock_exits_without_running_the_command(
     service: Service, tmp_path: Path
 ) -> None:
@@ -217,7 +207,6 @@ def test_sigint_while_waiting_for_the_lock_exits_without_running_the_command(
     assert not ran.exists()
 
 
-@on_both_lock_paths
 @pytest.mark.parametrize("wait_s", ["0", "0.05"])
 def test_the_command_does_not_run_if_the_wait_option_times_out(
     service: Service, tmp_path: Path, wait_s: str

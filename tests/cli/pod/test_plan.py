@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import runpy
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -18,7 +16,6 @@ from coord.health.stopping import Probe
 from coord.model.causes import Cause
 from coord.node.peers.bootstrap import JOIN_ONLY
 
-HOOK = runpy.run_path(str(Path(__file__).parents[3] / "deploy/helm/coord/files/wait_for_quorum.py"))
 ALL = {1, 2, 3, 4, 5}
 REMOTE = 9
 SERVERS = st.integers(1, 5)
@@ -54,6 +51,12 @@ class Model:
             "silent": self.silent if server == self.leader else (),
         }
 
+    def has_working_majority(self):
+        """Whether most voters are up, answer the leader and reach each other."""
+        voters = self.having("voter")
+        working = voters - self.down - (self.silent if self.leader in voters else set())
+        return len(working) - (len(self.cut & working) == 2) > len(voters) // 2
+
     def step(self, server, replicas):
         pods = ALL & self.roles.keys()
         probes = {it: Probe.of(self.readyz(it)) for it in pods}
@@ -66,8 +69,7 @@ class Model:
                 assert min(servers) > replicas > 0
                 assert self.leader not in servers
                 if "voter" in [self.roles.pop(it) for it in servers]:
-                    left = [self.readyz(it) for it in self.having("voter")]
-                    assert HOOK["ready_voters"]({}, left) > len(left) // 2
+                    assert self.has_working_majority()
                     assert max(self.having("voter")) <= replicas
             case Step("transfer", (server,)):
                 assert server in self.having("voter") - self.down
@@ -94,7 +96,7 @@ class Model:
     st.sampled_from([1, 3, 5]),
 )
 def test_scaling_is_safe_under_faults_and_converges_after_them(roles, leader, rounds, wanted):
-    """Each removal leaves a majority by the stop hook's rule, and stale pods do nothing."""
+    """Each removal leaves a working majority, and stale pods do nothing."""
     model = Model(roles, leader)
     for replicas, stale, elected, down, cut, silent in rounds:
         if elected in model.having("voter"):

@@ -366,21 +366,14 @@ def test_loading_a_backup_keeps_data_that_was_set_aside(tmp_path):
     assert any(tmp_path.glob("node.removed-*/quarantine/1"))
 
 
-def test_a_script_can_still_add_members_after_kubectl_scale(pods):
-    """These are the steps of release 0.4.0. Once the values agree, the pods do the rest."""
+def test_pods_add_members_after_kubectl_scale(pods):
+    """The chart's values still say one replica."""
     pods.declare(1)
     pods.start(1)
     pods.wait_ready(1)
     pods.api.objects["coord"]["spec"]["replicas"] = 3
     pods.start(2)
-    pods.wait_logged(1, "coord member add 2")
-    for action in ("add", "promote"):
-        pods.run(1, "member", action, 2)
     pods.start(3)
-    pods.wait_logged(1, "coord member add 3")
-    pods.run(1, "member", "add", 3)
-    pods.wait_logged(1, "coord member promote 3")
-    pods.declare(3)
     pods.wait_voters(3)
 
 

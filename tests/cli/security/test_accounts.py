@@ -14,7 +14,6 @@ from click.testing import CliRunner
 from coord.cli.common import ask, credentials, exits
 from coord.cli.root import root
 from coord.model.errors import AuthFailedError, ConfigError, NotReadyError, OperationTimeoutError
-from coord.model.features import FEATURE_LEVEL
 from coord_client import connect
 from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 from tests.support.polling import until
@@ -27,18 +26,12 @@ def run(*argv, code=0, **env):
     return result
 
 
-async def wait_for_current_level(client):
-    """A new cluster raises its feature level shortly after the first election."""
-    while (await client.admin.status())["feature_level"] < FEATURE_LEVEL:
-        await asyncio.sleep(0.02)
-
-
 def ready(hosts, **options):
-    """Wait until the server accepts account changes."""
+    """Wait until the server opens sessions, and so accepts account changes."""
 
     async def wait():
-        async with connect(hosts, **options) as client:
-            await wait_for_current_level(client)
+        async with connect(hosts, **options):
+            pass
 
     asyncio.run(wait())
 
@@ -88,7 +81,6 @@ async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog
     """It keeps reconnecting, which would otherwise look like an idle watch or an outage."""
     host = next(iter(coord_cluster.servers.values()))
     async with connect(host) as operator:
-        await wait_for_current_level(operator)
         await operator.admin.add_user("ann", roles=["admin"])
         token = await operator.admin.create_token("ann")
         async with connect(host, auth=[("token", token)]) as ann:
@@ -137,7 +129,6 @@ async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
     """The changes conflict and are retried. The listing needs more than one page."""
     first, second, _ = coord_cluster.servers.values()
     async with connect(first) as one, connect(second) as two:
-        await wait_for_current_level(one)
         names = [f"user{n:02}" for n in range(60)]
         await asyncio.gather(*((one, two)[n % 2].admin.add_user(it) for n, it in enumerate(names)))
 

@@ -18,7 +18,6 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import SessionExpiredError, TooLargeError
-from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES, TICK_MS
 from coord.model.operations import SEQUENCED
 from coord.model.paths import join
@@ -47,9 +46,8 @@ class MemoryCluster:
 
     connect_string = ",".join(HOSTS)
 
-    def __init__(self, feature_level=FEATURE_LEVEL, **settings):
-        self.server = Single(feature_level=feature_level, **settings)
-        assert self.server.store.machine.feature_level == feature_level
+    def __init__(self, **settings):
+        self.server = Single(**settings)
         self.connections: list[Connection] = []
         self.dials: list[str] = []
         self.received = []

@@ -1,4 +1,4 @@
-# The chart's default values in release 0.6.0.
+# The chart's default values in release 0.11.0.
 fullnameOverride: ""
 commonLabels: {}
 commonAnnotations: {}
@@ -7,13 +7,17 @@ imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 replicas: 3
 bootstrap:
-  backup: {file: "", claim: "", remote: ""}
+  backup:
+    file: ""
+    claim: ""
+    remote: ""
   zookeeper: ""
   args: []
   replaces: ""
   exists: false
 managed: true
-rbac: {create: true}
+rbac:
+  create: true
 tls:
   enabled: true
   secret: ""
@@ -25,7 +29,9 @@ service:
   type: ""
   clusterIP: ""
   annotations: {}
-  nodePorts: {client: "", http: ""}
+  nodePorts:
+    client: ""
+    http: ""
   externalTrafficPolicy: ""
   loadBalancerClass: ""
   loadBalancerIP: ""
@@ -38,12 +44,19 @@ networkPolicy:
   egress: {}
   extraIngress: []
   extraEgress: []
-pdb: {create: true, maxUnavailable: "", minAvailable: "", unhealthyPodEvictionPolicy: ""}
+pdb:
+  create: true
+  maxUnavailable: ""
+  minAvailable: ""
+  unhealthyPodEvictionPolicy: ""
 podLabels: {}
 podAnnotations: {}
 extraVolumes: []
 extraVolumeMounts: []
-serviceAccount: {create: true, name: "", annotations: {}}
+serviceAccount:
+  create: true
+  name: ""
+  annotations: {}
 initContainers: []
 sidecars: []
 podSecurityContext: {}
@@ -83,7 +96,10 @@ backup:
   deadlineSeconds: 3600
   resources:
     requests: {cpu: 100m, memory: 128Mi}
-  serviceAccount: {create: false, name: "", annotations: {}}
+  serviceAccount:
+    create: false
+    name: ""
+    annotations: {}
   podLabels: {}
   podAnnotations: {}
   env: []
