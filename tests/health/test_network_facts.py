@@ -18,10 +18,8 @@ CLIENTS = ("a:2181", "b:2181", "c:2181")
 def _view(server, *, listens="0.0.0.0:2281", reaches=(), holders=(), refused=(), **fields):
     reached = tuple(Contact(it, CLIENTS[it - 1], it in holders) for it in reaches)
     peer, client = PEERS[server - 1], CLIENTS[server - 1]
-    faults = [
-        {"source": server, "target": it, "address": PEERS[it - 1], "error": "Connection refused"}
-        for it in refused
-    ]
+    fault = {"source": server, "error": "Connection refused", "cause": "other"}
+    faults = [{**fault, "target": it, "address": PEERS[it - 1]} for it in refused]
     network = asdict(ServerNetwork(server, listens, peer, client, client, reached))
     told = {"node": server, "why_no_leader": "waiting", "link_faults": faults, "network": network}
     return NodeView.of_status(client, told | fields)
@@ -30,6 +28,7 @@ def _view(server, *, listens="0.0.0.0:2281", reaches=(), holders=(), refused=(),
 def _member(server, peers=PEERS, clients=CLIENTS, **fields):
     members = [{"id": k, "peer": peers[k - 1], "client": clients[k - 1]} for k in IDS]
     role = "leader" if server == 1 else "follower"
+    fields["lag"] = {"is_caught_up": True}
     return _view(server, members=members, role=role, leader=1, cluster="c", **fields)
 
 
@@ -84,7 +83,7 @@ def test_a_server_without_data_reports_the_peer_that_still_has_data(cluster):
     assert "`coord restore`" in found.advice[1]
 
 
-@pytest.mark.parametrize("fields", [{"refused": [3]}, {"network": None}], ids=["down", "0.4.0"])
+@pytest.mark.parametrize("fields", [{"refused": [3]}, {"network": None}], ids=["down", "hidden"])
 def test_restore_is_advised_if_a_server_without_data_reaches_no_peer_with_data(fields):
     """The server has joined a cluster, so the advice for a new cluster does not apply."""
     text = _text(diagnose([_view(1, cluster="c", **fields)]))

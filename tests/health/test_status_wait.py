@@ -10,7 +10,7 @@ import pytest
 from coord.health.diagnosis import diagnose
 from coord.health.status_views import NodeView
 from coord.health.status_wait import RETURN_MS, StatusWait
-from coord.health.stopping import PROBATION_MS
+from coord.health.stopping import PROBATION_MS, Probe
 from coord.model.causes import Cause
 
 LIMIT_MS = 600_000
@@ -18,10 +18,13 @@ PROMPT_MS = 6_000
 ADVANCING = {"lag": {"ms": 60_000, "entries": 9}}
 STALLED = {"lag": {"ms": 60_000, "entries": 9, "still_ms": 60_000}}
 EXPIRED = {"wall_ms": 9, "tls": {"expires_ms": 8, "lifetime_ms": 8, "ca_expires_ms": None}}
-OVER_QUOTA = {"shortage": "quota: full", "writes_refused": "quota: full", "writes_allowed": False}
+OVER_QUOTA = {"shortage": "quota: full", "writes_refused": "quota: full"}
+OVER_QUOTA |= {"shortage_cause": "quota", "writes_refused_cause": "quota"}
 
 
-def cluster(now_ms, voters=3, observers=0, down=(), old=(), fields=None, link=lambda _a, _b: {}):
+def cluster(
+    now_ms, voters=3, observers=0, down=(), untested=(), fields=None, link=lambda _a, _b: {}
+):
     """The statuses of a cluster that server 1 leads, and that tests itself every five seconds."""
     ids = range(1, voters + observers + 1)
     age_ms = (now_ms + 1) % 5_000
@@ -38,8 +41,8 @@ def cluster(now_ms, voters=3, observers=0, down=(), old=(), fields=None, link=la
             )
         told = {"node": server, "leader": 1, "role": "leader" if server == 1 else "follower"}
         told |= {"members": members, "lag": {"is_caught_up": True}}
-        if server <= voters and server not in old:
-            peers = [it for it in ids[:voters] if it != server and it not in old]
+        if server <= voters and server not in untested:
+            peers = [it for it in ids[:voters] if it != server and it not in untested]
             links = [{"peer": it, **good, **link(server, it)} for it in peers]
             told["speeds"] = {"sync_ms": 1, "synced_ago_ms": age_ms, "links": links}
         return NodeView.of_status(f"h{server}", told | (fields or {}).get(server, {}))
@@ -68,19 +71,19 @@ def between(ends, **fields):
     [
         {},
         {"observers": 1, "down": [4]},
-        {"old": [1]},
-        {"old": [2]},
-        {"old": [1, 2, 3]},
+        {"untested": [1]},
+        {"untested": [2]},
+        {"untested": [1, 2, 3]},
         {"link": lambda _a, _b: {"round_trip_ms": 400}},
         {"link": lambda *ends: {"round_trip_ms": 300} if 3 in ends else {}},
         {"link": lambda *ends: {"round_trip_ms": 1_500} if 1 in ends else {}},
-        {"old": [1], "link": lambda _a, _b: {"round_trip_ms": 400}},
+        {"untested": [1], "link": lambda _a, _b: {"round_trip_ms": 400}},
         {"fields": {1: {"slow": [{"id": 1, "evidence": "why"}, {"id": 3, "evidence": "why"}]}}},
         {"fields": {it: {"sessions": 9, "sessions_max": 9} for it in (1, 2, 3)}},
     ],
 )
 def test_a_safe_stop_is_allowed_within_seconds(state):
-    """The cases include a stopped observer, earlier releases, distant sites and a busy or slow
+    """The cases include a stopped observer, untested voters, distant sites and a busy or slow
     leader.
     """
     assert 3_000 <= passes_at(lambda now_ms: cluster(now_ms, **state), limit_ms=0) < PROMPT_MS
@@ -97,7 +100,7 @@ def test_a_safe_stop_is_allowed_within_seconds(state):
         {"link": between((2, 3), tested_ago_ms=None)},
         {"link": between((2, 3), tested_ago_ms=60_000)},
         {"link": between((2, 3), bytes_per_s=40_000)},
-        {"old": [1], "link": between((2, 3), losses=1)},
+        {"untested": [1], "link": between((2, 3), losses=1)},
         {"voters": 5, "down": [4, 5]},
         {"voters": 5, "down": [5], "link": between((2, 3), losses=1)},
         {"voters": 5, "fields": {5: ADVANCING}},
@@ -148,9 +151,20 @@ def test_an_intermittently_slow_link_must_stay_fast_for_the_probation_period():
 
 def test_a_server_with_a_full_disk_is_ready_without_a_test_write_if_writes_are_refused():
     full = {"shortage": "disk: 0 bytes free", "writes_refused": "disk: no majority"}
+    full |= {"shortage_cause": "disk", "writes_refused_cause": "disk"}
     full["speeds"] = {"sync_ms": 1, "synced_ago_ms": None, "links": []}
 
-    assert 1 in diagnose(cluster(0, old=[2, 3], fields={1: full})).ready
+    assert 1 in diagnose(cluster(0, untested=[2, 3], fields={1: full})).ready
+
+
+@pytest.mark.parametrize(("shortage", "is_tested"), [("disk", False), ("quota", True), ("", True)])
+def test_a_full_disk_needs_no_test_write_in_the_body_of_readyz_either(shortage, is_tested):
+    """That body has the cause where a status has the message."""
+    speeds = {"sync_ms": 1, "synced_ago_ms": None, "links": []}
+
+    probe = Probe.of({"shortage": shortage, "speeds": speeds})
+
+    assert bool(probe.tests.disk_fault(1_000)) is is_tested
 
 
 @pytest.mark.parametrize(("server", "is_healthy"), [(1, False), (3, True)])
@@ -200,7 +214,9 @@ def test_a_full_quota_does_not_prevent_the_restarts_that_raise_it():
     assert passes(full)
     assert passes({3: OVER_QUOTA})
     assert not passes(full, down=[3])
-    assert not passes(full | {3: OVER_QUOTA | {"shortage": "disk: 1 MiB is free"}})
+    assert not passes(
+        full | {3: OVER_QUOTA | {"shortage": "disk: 1 MiB is free", "shortage_cause": "disk"}}
+    )
 
 
 def test_a_short_wait_succeeds_with_long_election_timeouts():

@@ -30,7 +30,7 @@ def run(monkeypatch):
 
         async def send(*_request):
             if refusal := refusals.pop(0):
-                raise MembershipError(refusal)
+                raise MembershipError("refused").because(refusal)
 
         monkeypatch.setattr(status, "gather", gather)
         monkeypatch.setattr(member, "_send", send)
@@ -42,7 +42,7 @@ def run(monkeypatch):
 
 def test_promote_waits_for_the_observer_to_connect_and_catch_up(run):
     """Right after `member add`, the observer may not be connected yet."""
-    replies = ["not caught up (learner_behind)", None]
+    replies = ["learner_behind", None]
 
     done = run([_answers(is_up=False), _answers(is_up=True)], replies, "member", "promote", "2")
 
@@ -87,7 +87,7 @@ def test_a_forced_promotion_shows_the_real_fault_tolerance(run):
 
 def test_promote_retries_if_the_leader_finds_the_observer_too_slow(run):
     """The leader allows less lag than the readiness check, so a burst of writes can cause this."""
-    replies = ["fewer than a majority has caught up (too_few_alive)", None]
+    replies = ["too_few_alive", None]
 
     done = run([_answers(is_up=True)], replies, "member", "promote", "2")
 
