@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
+import msgpack
+
 from coord.model import requests as rq
 from coord.model.errors import (
     CoordError,
@@ -17,7 +19,8 @@ from coord.model.errors import (
     SequenceGapError,
     SessionExpiredError,
 )
-from coord.protocol.native.client import Reply
+from coord.protocol.framing import LENGTH_BYTES
+from coord.protocol.native.client import OPENING, Reply
 from coord.protocol.native.server import NativeCodec
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.session import Session
@@ -119,7 +122,7 @@ class Connection:
         self._generation = server.generation
         self._next_seq = server.last_seq + 1
         identity = (server.session_id, SECRET, server.generation, 10_000)
-        return (*identity, server.last_seq, {"history_id": 1})
+        return (*identity, server.last_seq, {"history_id": 1, "drift_ppm": 0})
 
     def _set(self, request: rq.Set, seq: int, acked: int) -> tuple[Any, ...]:
         server = self._server
@@ -150,6 +153,12 @@ class Connection:
         if seq not in results:
             return "unknown", 0, 0, []
         return "applied", 0, results[seq], [results[seq].to_bytes(68, "big")]
+
+
+def _is_pipeline(frame: bytes) -> bool:
+    """Whether this is the Pipeline request that follows each handshake. The fake server does not
+    need it and the client ignores its reply, so it is left out of the frames that tests count."""
+    return frame != OPENING and msgpack.unpackb(frame[LENGTH_BYTES:])[1:] == [rq.PIPELINE]
 
 
 class World:
@@ -198,7 +207,7 @@ class World:
             self.disconnect()
             return
         while frames := self.session.take_output(self.now_ms):
-            self.to_server.extend(frames)
+            self.to_server.extend(it for it in frames if not _is_pipeline(it))
 
     def serve(self, count: int = 1) -> None:
         """Let the server process up to ``count`` queued frames."""

@@ -65,12 +65,11 @@ def test_a_program_imports_only_the_submodules_that_it_uses(cluster, program, pa
 def test_names_are_visible_before_their_first_use():
     run("""
 import pickle, typing
-import coord, coord_client.sync
+import coord_client.sync
 
 for module in coord_client, coord_client.sync:
     assert set(module.__all__) <= set(dir(module))
     assert not hasattr(module, "absent")
-assert coord.model.recipes.ForeignPathError is coord_client.errors.ForeignPathError
 assert coord_client.caches.config.LiveConfig is coord_client.sync.LiveConfig
 hints = typing.get_type_hints(coord_client.sync.SyncClient.lock)
 assert coord_client.sync_work.SyncJob

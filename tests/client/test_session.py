@@ -155,6 +155,10 @@ def test_acked_never_covers_a_write_whose_reply_has_not_arrived(steps: list[Any]
             assert story.world.session.acked <= position
 
 
+FIRST_XID = 3
+"""The xid of the first request after Connect and Pipeline."""
+
+
 def attached(**settings: Any) -> World:
     """Return a ``World`` whose session is attached."""
     world = World(**settings)
@@ -256,7 +260,7 @@ def test_unexpected_sequence_gap_causes_a_reconnect() -> None:
     outcome = world.submit(b"1")
     world.flush()
     world.to_server.clear()
-    world.session.receive(NativeCodec.error(2, 5, -210, "gap"), world.now_ms)
+    world.session.receive(NativeCodec.error(FIRST_XID, 5, -210, "gap"), world.now_ms)
 
     assert world.session.drop_reason == "the server reported a gap in the write sequence"
     world.flush()
@@ -276,7 +280,7 @@ def test_write_rejected_for_an_expired_or_moved_session_gets_its_real_result(err
     if error is SessionExpiredError:
         world.server.expire()
 
-    world.session.receive(NativeCodec.error(2, 5, error.code, "gone"), world.now_ms)
+    world.session.receive(NativeCodec.error(FIRST_XID, 5, error.code, "gone"), world.now_ms)
     world.settle()
 
     assert outcome.reply is not None
@@ -292,7 +296,7 @@ def test_later_writes_succeed_if_a_rejected_write_did_not_use_its_sequence_numbe
     outcome = world.submit(b"0")
     world.flush()
     world.to_server.clear()
-    world.session.receive(NativeCodec.error(2, 5, code, "malformed"), world.now_ms)
+    world.session.receive(NativeCodec.error(FIRST_XID, 5, code, "malformed"), world.now_ms)
     assert outcome.error is not None
     later = world.submit(b"1")
     world.flush()
@@ -559,7 +563,7 @@ def test_a_hold_ends_within_the_timeout_that_the_server_granted() -> None:
     world = World(timeout_ms=10_000, drift_ppm=1_000)
     world.session.opened(0)
 
-    world.session.receive(NativeCodec.reply(1, 7, (7, SECRET, 1, 4_000, 0, {})), 0)
+    world.session.receive(NativeCodec.reply(1, 7, (7, SECRET, 1, 4_000, 0, {"drift_ppm": 0})), 0)
 
     assert 0 < world.session.hold_until_ms < 4_000
 

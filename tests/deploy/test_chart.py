@@ -201,7 +201,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, to
 
     def readiness(address):
         checks = servers()[0][address]
-        listed = [{"check": name, "ok": is_ok} for name, is_ok in checks.items()]
+        listed = [{"check": name, "ok": is_ok, "says": ""} for name, is_ok in checks.items()]
         body = {"ready": all(checks.values()), "checks": listed, "voters": voters}
         body |= {"node": address, "reaches": range(4)}
         return body | more(address) if checks else {}
