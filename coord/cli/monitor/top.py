@@ -48,9 +48,8 @@ def top_command(target: Target, interval_s: float, count: int | None) -> None:
     histogram bucket.
 
     A client is all the connections that share a host, client name and user. The user is "?" if you
-    are not an operator, or if the server is older than 0.11.0. With --json, a client's address,
-    session and server are those of one of its connections, the busiest on the server that it uses
-    most.
+    are not an operator. With --json, a client's address, session and server are those of one of its
+    connections, the busiest on the server that it uses most.
 
     Exits with 69 if no server answers at the start.
     """
