@@ -44,11 +44,13 @@ def _facts(option: Option) -> Iterator[str]:
 
 
 def metrics() -> Iterator[str]:
-    """A row for each metric, with the names that a query uses."""
+    """A row for each metric, with the names that a query uses. A deprecated metric is left out, so
+    that the next release can delete it."""
     suffixes = {"gauge": [""], "counter": ["_total"], "histogram": ["_bucket", "_count", "_sum"]}
     rows = [
         (f"`{it.name}`", "counter" if it.is_counter else "gauge", "", inline(it.help))
         for it in METRICS
+        if not it.help.startswith("Deprecated")
     ]
     for name, (kind, text, labels) in FAMILIES.items():
         series = names(f"coord_{name}{suffix}" for suffix in suffixes[kind])
