@@ -30,7 +30,7 @@ def make_collector(config: Config, node: Node, listener: ClientListener) -> Coll
 
 
 def version_line() -> str:
-    """A line like ``3.9.3-coord-0.1.0, built on 2026-01-31 12:00 UTC``, dated by the package's
+    """A line like ``3.9.3-coord-1.2.3, built on 2026-01-31 12:00 UTC``, dated by the package's
     mtime."""
     made = datetime.fromtimestamp(Path(coord.__file__).stat().st_mtime, UTC)
     return f"{ZOOKEEPER_VERSION}-coord-{coord.__version__}, built on {made:%Y-%m-%d %H:%M} UTC"

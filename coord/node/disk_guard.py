@@ -81,6 +81,11 @@ class DiskGuard:
         """Whether this server is needed, and had caught up until its disk stalled."""
         return self.is_needed and self._clock.monotonic_ms() < self._excused_until_ms
 
+    def tick(self, count: int) -> None:
+        """Time the log's writes, and tell Raft whether they hang. Call this before Raft's ticks."""
+        self._log.tick(count)
+        self._driver.raft.set_disk_stuck(is_stuck=self.log_is_stuck)
+
     def check_space(self) -> None:
         """Transfer leadership if this disk is full, because a failed log write would stop the
         server.
@@ -104,7 +109,7 @@ class DiskGuard:
         raft.set_disk_needed(is_needed=self._is_needed)
         if not self._is_needed:
             self._excused_until_ms = 0
-            if raft.disk_is_stuck:
+            if self.log_is_stuck:
                 self._gateway.end_all(
                     "draining", "this server's disk is not responding; reconnect to another"
                 )

@@ -209,8 +209,6 @@ class SnapshotProgress(Message):
     """The follower has the first ``next_offset`` bytes of the snapshot file with ``checksum``.
 
     ``failed`` means that the follower could not use the file, and the transfer must restart.
-
-    A follower running coord 0.5.0 sends an empty ``checksum`` as a keepalive.
     """
 
     checksum: bytes

@@ -169,6 +169,11 @@ class RaftNode:
         exemption does not apply if the leader's own disk is stuck."""
         self._raft.is_indispensable = is_indispensable
 
+    def set_disk_stuck(self, *, is_stuck: bool) -> None:
+        """Set whether a log write has waited for ``stuck_commit_ticks`` while none has finished.
+        This server then does not campaign."""
+        self._raft.disk_is_stuck = is_stuck
+
     def set_disk_needed(self, *, is_needed: bool) -> None:
         """Set whether this server's disk is stalled while the other voters cannot commit without
         it. A leader then does not step down for lack of progress."""
@@ -262,7 +267,7 @@ class RaftNode:
             ready.needs_sync = ready.must_wait = True
         if ready.must_wait:
             last = ready.entries[-1].last if ready.entries else Index(0)
-            raft.outstanding.append(Outstanding(ready.seq, last, ready.hard_state, raft.now))
+            raft.outstanding.append(Outstanding(ready.seq, last, ready.hard_state))
         return ready
 
     # Reports -------------------------------------------------------------------------------
@@ -288,11 +293,6 @@ class RaftNode:
                 replication.on_own_disk(raft)
             elif raft.leader_match > raft.log.commit:
                 follower.count_with_leader(raft)
-
-    def disk_moved(self) -> None:
-        """Report that a write has finished, whether or not it was a Ready's. The disk is then slow
-        at worst, however long the waiting Readys have been queued."""
-        self._raft.disk_moved = self._raft.now
 
     def mark_active(self, peer: NodeId, incarnation: Incarnation) -> None:
         """Report that a non-Raft message arrived from a member, so the member counts as alive.
@@ -431,10 +431,6 @@ class RaftNode:
     def transferee(self) -> NodeId:
         """The target of the leadership transfer in progress, or NO_NODE."""
         return self._raft.transferee
-
-    @property
-    def disk_is_stuck(self) -> bool:
-        return self._raft.disk_is_stuck
 
     @property
     def disk_is_needed(self) -> bool:

@@ -31,8 +31,8 @@ transit). The link is idle for a round trip after each chunk, so smaller chunks 
 its bandwidth."""
 TRIAL_BYTES: Final = 4_096
 """The size limit of the first chunk after the leader has asked for the follower's offset. A
-follower running coord 0.4.0 or older answers even if it has no disk space, and then drops the
-chunk. A small chunk wastes little bandwidth in that case."""
+follower that has run out of disk space since it answered drops the chunk. A small chunk wastes
+little bandwidth in that case."""
 
 
 # Leader -------------------------------------------------------------------------------------

@@ -56,15 +56,13 @@ class Outstanding:
     after the first write, but a crash after the second would lose it.
     """
 
-    __slots__ = ("hard_state", "last", "seq", "since")
+    __slots__ = ("hard_state", "last", "seq")
 
-    def __init__(self, seq: int, last: Index, hard_state: HardState | None, since: int) -> None:
+    def __init__(self, seq: int, last: Index, hard_state: HardState | None) -> None:
         self.seq = seq
         self.last = last
         """The last index that this write makes durable, or 0 for none."""
         self.hard_state = hard_state
-        self.since = since
-        """The tick at which the driver received the Ready."""
 
 
 @dataclass(slots=True)
@@ -188,8 +186,8 @@ class Raft:
 
     def _init_disk_state(self) -> None:
         self.outstanding: deque[Outstanding] = deque()
-        self.disk_moved = 0
-        """The tick at which the driver last reported that a write of any kind had finished."""
+        self.disk_is_stuck = False
+        """Whether the driver has found that a log write has hung for ``stuck_commit_ticks``."""
         self.disk_is_needed = False
         """Whether this server's disk is stalled, and the driver has found that the other voters
         cannot commit without it. A leader then stays, because no successor could do better."""
@@ -276,14 +274,6 @@ class Raft:
         Until then, its commit index may be behind that of an earlier leader (Raft §8).
         """
         return self.is_leader and self.log.commit >= self.term_start
-
-    @property
-    def disk_is_stuck(self) -> bool:
-        """Whether a Ready has waited for ``stuck_commit_ticks`` while no write has finished."""
-        if not self.outstanding:
-            return False
-        since = max(self.outstanding[0].since, self.disk_moved)
-        return self.now - since >= self.config.stuck_commit_ticks
 
     def is_active(self, node: NodeId) -> bool:
         """Leader only: whether the member was heard from within the shortest election timeout.

@@ -1,4 +1,4 @@
-"""Apply resolves an inherited ACL to the result that the gateway computes at older levels."""
+"""Apply resolves an inherited ACL to the result that the gateway computes."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, ALL, CREATE, OPEN, READ, WRITE, Acl
 from coord.model.errors import InvalidAclError
-from coord.model.features import INHERIT_LEVEL
 from coord.model.inherit_rules import RECIPE_PATH
 from coord.node.gateway.auth.identity import digest_of
 from tests.support.node import zookeeper as zk
 from tests.support.node.accounts import change, logged_in
+from tests.support.node.inheriting import resolve_in
 from tests.support.node.single import Single, create
 
 APP = ("digest", digest_of("app:secret"))
@@ -44,9 +44,10 @@ def writes_below(parent, rule):
     )
 
 
-def outcomes(level):
+def outcomes(resolver, monkeypatch):
     """The error or the created ACLs of every combination of a caller, a parent and a rule."""
-    single = Single(feature_level=level, super_digest=digest_of("root:toor"))
+    resolve_in(resolver, monkeypatch)
+    single = Single(super_digest=digest_of("root:toor"))
     root = logged_in(single, b"root:toor")
     for path, acl in PARENTS.items():
         assert root.call(rq.Create(path, b"", acl, 0, 0)).code == 0
@@ -65,15 +66,18 @@ def outcomes(level):
 
 
 @pytest.mark.slow
-def test_inherited_acls_and_errors_are_the_same_whether_gateway_or_apply_resolves_them():
-    before, after = list(outcomes(INHERIT_LEVEL - 1)), list(outcomes(INHERIT_LEVEL))
+def test_inherited_acls_and_errors_are_the_same_whether_gateway_or_apply_resolves_them(monkeypatch):
+    before, after = list(outcomes("gateway", monkeypatch)), list(outcomes("apply", monkeypatch))
     assert after == before
     assert len({acls[0] for _, code, acls in after if not code}) > len(PARENTS)
 
 
-@pytest.mark.parametrize(("level", "proposed"), [(INHERIT_LEVEL - 1, 1), (INHERIT_LEVEL, 3)])
-def test_an_inherit_acl_entry_enters_the_log_only_if_every_member_can_apply_it(level, proposed):
-    single = Single(feature_level=level)
+@pytest.mark.parametrize(("resolver", "proposed"), [("gateway", 1), ("apply", 3)])
+def test_an_inherit_acl_entry_enters_the_log_only_if_every_member_can_apply_it(
+    resolver, proposed, monkeypatch
+):
+    resolve_in(resolver, monkeypatch)
+    single = Single()
     peer, child = logged_in(single, b"app:secret"), rq.Create("/p/", b"", (RECIPE_PATH,), 2, 0)
     single.hands.disk_works, before = False, single.node.driver.log_end
     peer.send(rq.Create("/p", b"", PARENTS["/private"], 0, 0), child, rq.Multi((child,)))
@@ -86,7 +90,7 @@ def test_an_inherit_acl_entry_enters_the_log_only_if_every_member_can_apply_it(l
 
 @pytest.mark.parametrize("in_multi", [False, True])
 def test_a_burst_that_copies_a_long_acl_lets_another_client_write(in_multi):
-    single = Single(feature_level=INHERIT_LEVEL)
+    single = Single()
     peer, other = single.client(), single.client()
     acl = (*OPEN, *(Acl(READ, "sasl", f"{n:01000}") for n in range(100)))
     assert peer.call(rq.Create("/p", b"", acl, 0, 0)).code == 0
@@ -97,5 +101,5 @@ def test_a_burst_that_copies_a_long_acl_lets_another_client_write(in_multi):
 
 
 def test_an_inherit_acl_entry_from_a_zookeeper_client_is_rejected():
-    peer = zk.zoo(Single(feature_level=INHERIT_LEVEL))
+    peer = zk.zoo(Single())
     assert peer.call(zk.create("/a", acl=[RECIPE_PATH])).err == InvalidAclError.code

@@ -7,12 +7,12 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError
-from coord.model.features import INHERIT_LEVEL
 from coord.model.inherit_rules import RECIPE_PATH
 from coord.model.znode import CreateMode
 from coord.node.gateway.auth.identity import digest_of
 from tests.support.node import zookeeper as zk
 from tests.support.node.accounts import auth, change
+from tests.support.node.inheriting import by_gateway_and_by_apply, resolve_in
 from tests.support.node.single import create
 from tests.support.node.trio import Trio
 
@@ -29,10 +29,11 @@ def answer_after_catching_up(trio, lagging, client, request):
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-@pytest.mark.parametrize("level", [INHERIT_LEVEL - 1, INHERIT_LEVEL])
-def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, level):
+@by_gateway_and_by_apply
+def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, resolver, monkeypatch):
     """With the outdated ACL, the znode of a private lock would be writable by everyone."""
-    trio = Trio(level)
+    resolve_in(resolver, monkeypatch)
+    trio = Trio()
     lagging, admin = trio.follower, trio.leader.client()
     client = lagging.client()
     assert client.call(auth(b"app:secret")).code == 0

@@ -9,6 +9,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ
 from coord.model.errors import BadArgumentsError, NewerFormatError, UnimplementedError
+from coord.model.features import SERVING_LEVEL
 from coord.model.operations import (
     ADMIN,
     OPERATIONS,
@@ -167,11 +168,10 @@ def test_a_retry_after_a_restart_gets_the_same_reply(kind, tmp_path):
 
 
 @pytest.mark.parametrize("kind", [it for it in USE_A_ZNODE if it in LOGGED])
-@pytest.mark.parametrize("level", [1, 3])
-def test_a_new_kind_of_entry_needs_a_feature_level(kind, level):
-    """Releases at these levels support only the kinds in ``known``, and would stop at any other."""
+def test_a_new_kind_of_entry_needs_a_feature_level(kind):
+    """The previous release supports only the kinds in ``known``, and would stop at any other."""
     known = {rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Check, rq.Compare, rq.Guard}
-    peer = Single(feature_level=level).client()
+    peer = Single(feature_level=SERVING_LEVEL).client()
     for request in _forms(kind):
         assert ("requires feature level" in str(peer.call(request).body)) == (kind not in known)
 

@@ -6,25 +6,33 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import MembershipError, NoAuthError
-from coord.model.features import FEATURE_LEVEL, added_between
+from coord.model.features import FEATURE_LEVEL, SERVING_LEVEL, added_between
 from coord.raft import Member, Membership
+from coord.raft.messages import PreVote, RequestVote
 from tests.support.node.single import Hands, Peer
 from tests.support.node.trio import Server, Trio
 
 LOCAL = "127.0.0.1:1"
+NEXT = FEATURE_LEVEL + 1
+"""The level of a future release, which these servers pretend to support."""
 
 
 class OldTrio(Trio):
     """Servers that announce an older level until they are upgraded."""
 
-    def __init__(self, level=FEATURE_LEVEL - 1):
+    level = NEXT
+
+    def __init__(self, lagging=0, **settings):
         self.hands, self.failures = Hands(), []
         self.servers = [Server(self, number) for number in (1, 2, 3)]
         membership = Membership(tuple(Member(it.id, it.store.incarnation) for it in self.servers))
         for server in self.servers:
-            server.boot(membership, {})
+            server.boot(membership, settings)
+            if server.id == lagging:
+                server.stop_applying()
+                server.drops = (PreVote, RequestVote)
         for server in self.servers:
-            self.announce(server, feature_level=level)
+            self.announce(server, feature_level=FEATURE_LEVEL)
         self.pass_ms(2_000)
 
     def announce(self, server, **changes):
@@ -56,29 +64,27 @@ def test_without_a_hold_the_level_rises():
     trio = OldTrio()
     trio.upgrade()
 
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {NEXT}
     assert trio.pending() is None
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("level", range(1, FEATURE_LEVEL))
 @pytest.mark.parametrize("asked", ["leader", "follower"])
-def test_one_follower_holds_the_level_until_it_is_finalized(level, asked):
+def test_one_follower_holds_the_level_until_it_is_finalized(asked):
     """The leader does not have the setting, and finalizing can be repeated."""
-    trio = OldTrio(level)
+    trio = OldTrio()
     trio.upgrade(holder=trio.follower)
 
-    assert trio.levels == {level}
+    assert trio.levels == {FEATURE_LEVEL}
     assert trio.pending() == {
-        "level": FEATURE_LEVEL,
-        "enables": added_between(level, FEATURE_LEVEL),
+        "level": NEXT,
+        "enables": added_between(FEATURE_LEVEL, NEXT),
         "held_by": [trio.follower.id],
         "outdated": [],
         "unreachable": [],
     }
     for _ in range(2):
-        assert trio.ask(getattr(trio, asked), rq.FINALIZE_UPGRADE).body == (FEATURE_LEVEL,)
-        assert trio.levels == {FEATURE_LEVEL}
+        assert trio.ask(getattr(trio, asked), rq.FINALIZE_UPGRADE).body == (NEXT,)
+        assert trio.levels == {NEXT}
 
 
 def test_an_unreachable_member_keeps_its_hold_and_prevents_finalizing():
@@ -89,7 +95,7 @@ def test_an_unreachable_member_keeps_its_hold_and_prevents_finalizing():
 
     assert trio.ask(trio.leader, rq.FINALIZE_UPGRADE).code == MembershipError.code
     assert trio.pending()["unreachable"] == [trio.follower.id]
-    assert trio.levels == {FEATURE_LEVEL - 1}
+    assert trio.levels == {FEATURE_LEVEL}
 
 
 def test_an_outdated_member_prevents_finalizing_and_is_listed_in_the_status():
@@ -98,7 +104,7 @@ def test_an_outdated_member_prevents_finalizing_and_is_listed_in_the_status():
 
     assert trio.ask(trio.leader, rq.FINALIZE_UPGRADE).code == MembershipError.code
     assert trio.pending()["outdated"] == [trio.follower.id]
-    assert trio.levels == {FEATURE_LEVEL - 1}
+    assert trio.levels == {FEATURE_LEVEL}
 
 
 def test_only_an_operator_may_finalize():
@@ -106,15 +112,41 @@ def test_only_an_operator_may_finalize():
     trio.upgrade(holder=trio.follower)
 
     assert trio.ask(trio.follower, rq.FINALIZE_UPGRADE, "203.0.113.1:1").code == NoAuthError.code
-    assert trio.levels == {FEATURE_LEVEL - 1}
+    assert trio.levels == {FEATURE_LEVEL}
 
 
 def test_the_hold_does_not_apply_to_a_new_cluster():
     """A new cluster has no earlier release to downgrade to."""
-    assert Trio(hold=True).leader.store.machine.feature_level == FEATURE_LEVEL
+    assert Trio(NEXT, hold=True).leader.store.machine.feature_level == NEXT
 
 
-@pytest.mark.parametrize("level", range(2, FEATURE_LEVEL + 1))
+def test_the_hold_applies_once_a_new_cluster_has_its_first_level():
+    """The leader that founded the cluster is still in its first term."""
+    trio = OldTrio(hold=True)
+    trio.upgrade()
+
+    assert trio.levels == {FEATURE_LEVEL}
+
+
+def test_a_leader_that_has_applied_nothing_keeps_the_hold_and_proposes_no_raise():
+    """Its tree has no level yet, as after a rebuild, so the cluster looks new to it."""
+    trio = OldTrio(hold=True, lagging=3)
+    trio.upgrade()
+    lagging = trio.servers[2]
+    lagging.drops = ()
+    trio.leader.node.driver.transfer(lagging.id)
+    trio.pass_ms(500)
+    assert trio.leader is lagging
+    assert lagging.store.machine.feature_level == 0
+
+    lagging.resume_applying()
+    trio.pass_ms(1_000)
+
+    assert trio.levels == {FEATURE_LEVEL}
+    assert lagging.node.driver.proposed == 0
+
+
+@pytest.mark.parametrize("level", range(SERVING_LEVEL, FEATURE_LEVEL + 1))
 def test_every_feature_level_has_a_description(level):
     """The status shows this description for a pending upgrade."""
     assert added_between(level - 1, level)

@@ -113,6 +113,7 @@ class Process:
         self.writes: deque[Ready] = deque()
         self.writing = False
         self.disk_stuck = False
+        self.stalled_ticks = 0
         self.paused = False
         self.inbox: list[Message] = []
         """Messages that arrived while paused."""
@@ -145,6 +146,7 @@ class Cluster:
         self.rng = random.Random(seed)
         self.factory = factory
         self.config = config
+        self._stuck_ticks = RaftConfig(NodeId(1), Incarnation(1), **config).stuck_commit_ticks
         self.now = 0
         self.faults = Faults()
         self.blocked: set[tuple[int, int]] = set()
@@ -250,6 +252,8 @@ class Cluster:
             return
         self.at(TICK, lambda: self._tick(process))
         if not process.paused:
+            process.stalled_ticks = process.stalled_ticks + 1 if process.writes else 0
+            process.node.set_disk_stuck(is_stuck=process.stalled_ticks >= self._stuck_ticks)
             process.node.tick()
             self.checker.after(process.key)
             self.checker.ticked(process.key)
@@ -321,6 +325,7 @@ class Cluster:
         for ready in done:
             process.directory.storage.write(ready)
         if done:
+            process.stalled_ticks = 0
             process.node.persisted(done[-1].seq)
             self.checker.after(process.key)
         for ready in done:

@@ -75,6 +75,7 @@ class Peer:
     held: list[Ready] = field(default_factory=list)
     """The pending writes, which collect here while ``holds`` is set."""
     holds: bool = False
+    stalled_ticks: int = 0
     reads: dict[int, int] = field(default_factory=dict)
     dropped: list[int] = field(default_factory=list)
     chunks: list[Any] = field(default_factory=list)
@@ -152,7 +153,11 @@ class Lab:
         """Tick the given nodes (by default all) ``count`` times."""
         for _ in range(count):
             for node in nodes or tuple(self.peers):
-                self[node].tick()
+                peer = self.peers[node]
+                peer.stalled_ticks += bool(peer.held)
+                is_stuck = peer.stalled_ticks >= peer.config.stuck_commit_ticks
+                peer.node.set_disk_stuck(is_stuck=is_stuck)
+                peer.node.tick()
                 self.collect(node)
 
     def hold(self, node: int) -> None:
@@ -173,6 +178,7 @@ class Lab:
         self.collect(node)
 
     def _written(self, peer: Peer, ready: Ready) -> None:
+        peer.stalled_ticks = 0
         peer.storage.write(ready)
         peer.node.persisted(ready.seq)
         self.network += ready.messages_after

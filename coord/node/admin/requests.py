@@ -301,8 +301,8 @@ class Admin:
         if leader == NO_NODE:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
         if request.op == rq.FINALIZE_UPGRADE:
-            # Refuse here if the leader supports a lower feature level, because it may not know
-            # this operation.
+            # Refuse here if the leader supports a lower feature level, because it would report
+            # success at its own level.
             self._features.require_upgraded(leader)
         self.calls.ask(conn, leader, request, done, as_leader=True)
 
@@ -650,7 +650,7 @@ def _reconfiguration(arguments: dict[str, Any]) -> tuple[dict[int, bool], list[i
 
 
 def _omit_unwanted_values(arguments: dict[str, Any], states: list[Any]) -> None:
-    """Apply a history request's ``omit_values``, which servers up to 0.9.0 ignore."""
+    """Apply a history request's ``omit_values``."""
     if arguments.get("omit_values"):
         for state in filter(None, states):
             state["data"] = None

@@ -122,8 +122,7 @@ class NodeStatus:
     """The feature level that the cluster could be upgraded to, and the members that prevent the
     upgrade. None unless this server supports a higher level than the cluster's."""
     shortage: str = ""
-    """Why this server's own store has no room for client writes, or "" if it has. The text begins
-    with "disk: " or "quota: ", because releases up to 0.5.0 parse that prefix."""
+    """Why this server's own store has no room for client writes, or "" if it has."""
     writes_refused: str = ""
     """Why this server refuses client writes for lack of space, or "" if no reason is known. The
     text has the same prefixes as ``shortage``. If this server's disk is full but a majority of the
@@ -141,8 +140,7 @@ class NodeStatus:
     network: ServerNetwork | None = None
     lag: Lag = field(default_factory=Lag)
     earlier_commit: int | None = None
-    """An index that covers what was committed a moment ago. Servers of older releases report no
-    ``lag``, so they count as caught up if they have applied this index."""
+    """An index that covers what was committed a moment ago."""
     speeds: SpeedStatus | None = None
     """This voter's measurements of its disk and links."""
     slow: tuple[SlowServer, ...] = ()

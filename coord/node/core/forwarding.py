@@ -146,7 +146,7 @@ class Forwarder:
             return
         raft = self._driver.raft
         if self._log_end is None:
-            self._log_end = max(log_end, raft.last_index)
+            self._log_end = log_end
         if raft.applied_index >= self._log_end and (self._was_dropped or not self._has_progressed):
             self.resend()
 
@@ -162,28 +162,30 @@ class Forwarder:
             self.resend()
 
     def check_level(self) -> None:
-        """Notice a leader that keeps the level too low. Called every PROGRESS_CHECK_MS.
-
-        At level 0, the leader of a new cluster waits for a member, and there is nothing to
-        finalize. A server that has not applied an entry of the leader's term, or all that was
-        committed at the previous check, is merely behind.
-        """
-        raft, machine = self._driver.raft, self._driver.store.machine
-        follows = raft.leader != NO_NODE and not raft.is_leader
-        is_current = machine.applied_term == raft.term and machine.applied_index >= self._committed
-        is_low = follows and is_current and 0 < self._level < SERVING_LEVEL
-        self._committed = raft.commit
+        """Notice a leader that keeps the level too low. Called every PROGRESS_CHECK_MS. A server
+        that has not applied all that was committed at the previous check is merely behind."""
+        is_low = self._follows_at_low_level() and self._driver.raft.applied_index >= self._committed
+        self._committed = self._driver.raft.commit
         self._level_checks = self._level_checks + 1 if is_low else 0
         if self._level_checks == LEVEL_CHECKS_MAX:
             log.warning("refusing sessions and writes", extra={"cause": str(self.refusal())})
 
+    def _follows_at_low_level(self) -> bool:
+        """Whether the level is still too low in another server's term. At level 0, the leader of a
+        new cluster waits for a member, and there is nothing to finalize."""
+        raft, machine = self._driver.raft, self._driver.store.machine
+        follows = raft.leader != NO_NODE and not raft.is_leader
+        return follows and machine.applied_term == raft.term and 0 < self._level < SERVING_LEVEL
+
     def refusal(self) -> NotReadyError | None:
         """The error for a request that needs a log entry, while the leader keeps the level low."""
-        if self._level_checks < LEVEL_CHECKS_MAX or self._level >= SERVING_LEVEL:
+        if self._level_checks < LEVEL_CHECKS_MAX or not self._follows_at_low_level():
             return None
+        # The command opens a session, which the leader is sure to accept.
         return NotReadyError(
             f"this server needs feature level {SERVING_LEVEL}, but the cluster is at level"
-            f" {self._level}: run `coord upgrade finalize`"
+            f" {self._level}: run `coord upgrade finalize` on the leader,"
+            f" server {self._driver.raft.leader}"
         )
 
     # --- the leader's side ----------------------------------------------------------------------

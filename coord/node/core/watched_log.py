@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 from coord.model.limits import TICK_MS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from coord.store.log.log_writer import LogWriter, OnDone
     from coord.store.log.raft_log import LogWrite
 
@@ -18,12 +16,11 @@ class WatchedLog:
     """A ``LogWriter`` that times the writes that it passes on to another.
 
     It counts ticks instead of reading a clock, so that a pause of the process is not blamed on the
-    disk. ``on_progress`` is called whenever a write finishes.
+    disk.
     """
 
-    def __init__(self, writer: LogWriter, on_progress: Callable[[], None]) -> None:
+    def __init__(self, writer: LogWriter) -> None:
         self._writer = writer
-        self._on_progress = on_progress
         self._dones: deque[OnDone] = deque()
         self.stalled_ms = 0
         """For how long a write has been outstanding while none has finished. The time that a write
@@ -39,7 +36,6 @@ class WatchedLog:
 
     def _on_done(self, error: BaseException | None) -> None:
         self.stalled_ms = 0
-        self._on_progress()
         self._dones.popleft()(error)
 
     def close(self) -> None:

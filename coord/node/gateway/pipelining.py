@@ -11,7 +11,7 @@ that opens or closes a watch counts as a read.
 An overtaken read cannot be answered once write 2 is applied. If the connection ends, for example
 because a snapshot replaces the tree, the read is dropped and a ZooKeeper client reports a
 connection loss. A native client resends the read, and must repair a result that shows its own later
-write. Clients up to 0.7.0 cannot do that, so a native client has to ask for pipelining.
+write. A native client therefore has to ask for pipelining.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ The control messages are:
 
 - the *hello*, in which a server introduces itself, recognised by its key ``magic``;
 - ``{"refused": text, "cause": cause, "subject": subject}``, a ``Fault`` that is sent before closing
-  the connection. Releases up to 0.5.0 send and read only the text;
+  the connection;
 - ``{"probe": n}``, a liveness check, which is answered by ``{"alive": n}``;
 - ``{"stopping": true}``, sent before a planned stop.
 """

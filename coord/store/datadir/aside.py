@@ -221,8 +221,8 @@ def finish(directory: Path) -> Path | None:
         _move_parts_or_undo(directory)
         _move([waiting], work, _ARRIVING)
     if exists(arriving):
-        # Move the log last, so that an older release cannot use the restored snapshot before all
-        # files arrive. Such a release ignores ``unfinished/``, but refuses snapshots without a log.
+        # Move the log last. A directory that has snapshots but no log is refused, so nothing can
+        # use the restored snapshot before all files arrive.
         _move(sorted(arriving.iterdir(), key=lambda path: path.name == LOG), directory)
         arriving.rmdir()
         sync_directory(work)
@@ -237,7 +237,7 @@ def finish(directory: Path) -> Path | None:
 
 def _move_parts_or_undo(directory: Path) -> None:
     try:
-        # ``replacement`` checks this too, but release 0.6.0 began changes without checking.
+        # ``replacement`` checks this too, but a change found on disk may not have been checked.
         _require_parts_movable(directory)
     except StorageError:
         _undo(directory)

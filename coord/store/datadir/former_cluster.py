@@ -35,8 +35,7 @@ class FormerCluster:
     running. It then serves as a separate copy and takes over no clients."""
     seen_running: tuple[NodeId, ...] = ()
     """Peers that the restored server has seen running in a cluster other than the new one.
-    Those peers may hold newer data, even if they are now unreachable. Releases up to 0.6.0 ignore
-    this field."""
+    Those peers may hold newer data, even if they are now unreachable."""
 
 
 class _MalformedError(StorageError):

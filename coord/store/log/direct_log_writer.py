@@ -90,7 +90,7 @@ class DirectLogWriter(MeasuredLogWriter):
         self._writing: _Writing | None = None
         self._finished_ns = perf_counter_ns()
         self._jobs: SimpleQueue[tuple[Callable[[], None], Lock] | None] = SimpleQueue()
-        self._job_thread: Thread | None = None
+        self._job_thread = Thread(target=self._run_jobs, name="log-writer", daemon=True)
         """Runs ``_jobs``. It is kept, because starting one for each write costs much more."""
         self._is_closed = False
         self._disk = DirectFile(self._file.path, self._file.half_bytes)
@@ -99,6 +99,7 @@ class DirectLogWriter(MeasuredLogWriter):
         except OSError:
             self._disk.close()
             raise
+        self._job_thread.start()
         watch(self._disk.event, self._on_event)
         log.wait_for_writer = self._wait
 
@@ -125,9 +126,8 @@ class DirectLogWriter(MeasuredLogWriter):
             while self._writing is not None or self._queue:
                 self._begin_next()
                 self._wait()
-            if self._job_thread is not None:
-                self._jobs.put(None)
-                self._job_thread.join()
+            self._jobs.put(None)
+            self._job_thread.join()
             self._disk.close()
 
     def _begin_next(self) -> None:
@@ -158,14 +158,6 @@ class DirectLogWriter(MeasuredLogWriter):
             self._write_directly(writing)
 
     def _on_thread(self, work: Callable[[_Writing], None], writing: _Writing) -> None:
-        if self._job_thread is None:
-            thread = Thread(target=self._run_jobs, name="log-writer", daemon=True)
-            try:
-                thread.start()
-            except RuntimeError:  # The process has reached its thread limit.
-                work(writing)
-                return
-            self._job_thread = thread
         lock = writing.on_thread = Lock()
         lock.acquire()
         self._jobs.put((partial(work, writing), lock))

@@ -33,18 +33,17 @@ class FakeRaft:
 class FakeDriver:
     """The driver of a leader that accepts proposals."""
 
-    def __init__(self, feature_level: int) -> None:
+    def __init__(self) -> None:
         self.raft = FakeRaft()
-        self.store = SimpleNamespace(machine=SimpleNamespace(feature_level=feature_level))
         self.accepts_proposals = True
 
     def wake(self) -> None:
         """Do nothing. The real driver would schedule a flush."""
 
 
-def make_manager(feature_level: int = 2) -> tuple[FakeRaft, MembershipManager]:
+def make_manager() -> tuple[FakeRaft, MembershipManager]:
     """A manager on the leader, node 1."""
-    driver: Any = FakeDriver(feature_level)
+    driver: Any = FakeDriver()
     return driver.raft, MembershipManager(driver, NodeId(1))
 
 

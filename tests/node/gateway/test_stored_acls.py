@@ -11,10 +11,10 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
-from coord.model.features import INHERIT_LEVEL
 from coord.store.apply import multi
 from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
 from tests.support.node import zookeeper as zk
+from tests.support.node.inheriting import by_gateway_and_by_apply, resolve_in
 from tests.support.node.single import Single, create, get, put
 from tests.support.node.stepping import (
     INHERIT,
@@ -221,10 +221,11 @@ def test_a_shared_acl_of_usual_size_causes_no_extra_steps_or_pages():
     assert not [step for path in paths for step in single.node.reader.load_acl(path)]
 
 
-@pytest.mark.parametrize("level", [2, INHERIT_LEVEL])
-def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, level):
+@by_gateway_and_by_apply
+def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, resolver):
     """The request is small until its ACL is resolved."""
-    world = World(monkeypatch, level)
+    resolve_in(resolver, monkeypatch)
+    world = World(monkeypatch)
     path, reader = f"{PATHS[0]}/new", world.single.node.reader
     xids = world.native.send(rq.Create(path, b"", INHERIT, 0, 0), put(path, b"x"))
     world.settle()

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from coord.model.features import FEATURE_LEVEL
 from coord.node.peers.bootstrap import (
     JOIN_ONLY,
     Answer,
@@ -36,6 +37,7 @@ def hello(node: int, incarnation: int = 0, **changes: object) -> Hello:
         NodeId(node),
         Incarnation(incarnation or node * 10),
         process=bytes(8),
+        feature_level=FEATURE_LEVEL,
         empty=True,
         initial=digest_of(INITIAL),
     )
@@ -290,17 +292,11 @@ def test_a_surviving_minority_is_not_joined():
     assert isinstance(decide(hello(1), INITIAL, survivors), Wait)
 
 
-@pytest.mark.parametrize(("level", "published"), [(1, True), (2, False)])
-def test_the_first_membership_honours_publish_client_unless_a_member_is_an_older_release(
-    level, published
-):
-    """Unpublished addresses must be hidden even from the first client, but every release must
-    compute the same cluster id.
-    """
-    own = hello(1, feature_level=2, publish_client=False)
-    found = decide(own, INITIAL, others(hello(2, feature_level=2), hello(3, feature_level=level)))
+def test_the_first_membership_honours_publish_client():
+    """Unpublished addresses must be hidden even from the first client."""
+    found = decide(hello(1, publish_client=False), INITIAL, others(hello(2), hello(3)))
 
-    assert found.membership.find(1).publish_client is published
+    assert [it.publish_client for it in found.membership.members] == [False, True, True]
 
 
 def test_an_observer_does_not_bootstrap_even_as_the_only_initial_member():

@@ -9,6 +9,7 @@ import pytest
 
 from coord.model.causes import Cause, Fault
 from coord.model.errors import ProtocolError
+from coord.model.features import FEATURE_LEVEL, SERVING_LEVEL
 from coord.node.peers import hello as peer_hello
 from coord.node.peers.hello import Hello
 from coord.node.peers.roster import Roster, Standing
@@ -29,7 +30,13 @@ def membership(*nodes: int) -> Membership:
 
 def hello(node: int, incarnation: int = 0, **changes: object) -> Hello:
     """Return the hello of a server of the cluster."""
-    plain = Hello(NodeId(node), Incarnation(incarnation or node * 10), bytes(8), cluster_id=CLUSTER)
+    plain = Hello(
+        NodeId(node),
+        Incarnation(incarnation or node * 10),
+        bytes(8),
+        cluster_id=CLUSTER,
+        feature_level=FEATURE_LEVEL,
+    )
     return replace(plain, **changes)  # type: ignore[arg-type]  # names are the fields' own
 
 
@@ -103,7 +110,6 @@ def test_an_invalid_peer_is_refused_with_a_reason(peer: Hello, complaint: str) -
 
     assert verdict.standing is Standing.REFUSED
     assert complaint in verdict.refusal.text
-    assert Fault.read(verdict.refusal.text) == verdict.refusal, "released servers read the text"
 
 
 @pytest.mark.parametrize(
@@ -286,18 +292,35 @@ def test_a_malformed_hello_is_a_protocol_error(changes: dict[str, object]) -> No
         peer_hello.from_wire({**hello(2).to_wire(), **changes})
 
 
-def test_a_server_below_the_feature_level_is_refused():
-    """Release 0.1.0 does not check the level itself, and would apply the log with different
-    results.
-    """
+@pytest.mark.parametrize(
+    ("level", "needed"),
+    [(0, SERVING_LEVEL), (3, SERVING_LEVEL), (SERVING_LEVEL + 1, SERVING_LEVEL + 1)],
+)
+def test_a_server_below_the_feature_level_or_the_serving_level_is_refused(level, needed):
     made = roster(1, 2, 3)
-    made.set_feature_level(2)
+    made.set_feature_level(level)
 
-    old = made.judge(hello(1), hello(2, feature_level=1))
+    old = made.judge(hello(1), hello(2, feature_level=needed - 1))
 
     assert old.standing is Standing.REFUSED
-    assert "upgrade that server" in old.refusal.text
-    assert (
-        old.refusal == Fault.read(old.refusal.text) == Fault(old.refusal.text, Cause.TOO_OLD, "2")
-    )
-    assert made.judge(hello(1), hello(2, feature_level=2)).standing is Standing.MEMBER
+    assert f"needs level {needed}: upgrade that server" in old.refusal.text
+    assert old.refusal == Fault(old.refusal.text, Cause.TOO_OLD, "2")
+    assert made.judge(hello(1), hello(2, feature_level=needed)).standing is Standing.MEMBER
+
+
+def test_an_old_hello_that_lacks_later_fields_is_refused_for_its_level():
+    plain = hello(2, feature_level=1).to_wire()
+    for name in ("observer", "publish_client", "upgrade_hold"):
+        del plain[name]
+
+    verdict = roster(1, 2, 3).judge(hello(1), peer_hello.from_wire(plain))
+
+    assert verdict.refusal.cause is Cause.TOO_OLD
+
+
+@pytest.mark.parametrize("name", ["node_id", "incarnation", "process", "membership"])
+def test_a_hello_without_a_required_field_is_a_protocol_error(name):
+    plain = hello(2).to_wire()
+    del plain[name]
+    with pytest.raises(ProtocolError, match=name):
+        peer_hello.from_wire(plain)

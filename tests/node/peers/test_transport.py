@@ -14,6 +14,7 @@ import pytest
 
 from coord.health.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.model.causes import Cause, Fault
+from coord.model.features import FEATURE_LEVEL
 from coord.model.safe_advice import rejoin_empty
 from coord.node.peers import transport as module
 from coord.node.peers.bootstrap import Answer
@@ -52,7 +53,11 @@ class Node:
         self.sock = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self.sock.getsockname()[1]}"
         self.hello = Hello(
-            NodeId(node), Incarnation(incarnation), random.randbytes(8), cluster_id=CLUSTER
+            NodeId(node),
+            Incarnation(incarnation),
+            random.randbytes(8),
+            cluster_id=CLUSTER,
+            feature_level=FEATURE_LEVEL,
         )
         self.roster = Roster(NodeId(node), configured or {}, {})
         self.roster.set_members(membership, 0)
@@ -209,7 +214,13 @@ class RawPeer:
 
 def raw_hello(node: int = 2, incarnation: int = 20, **changes: Any) -> dict[str, Any]:
     """Return node 2's hello with the given changes."""
-    plain = Hello(NodeId(node), Incarnation(incarnation), b"raw-peer", cluster_id=CLUSTER)
+    plain = Hello(
+        NodeId(node),
+        Incarnation(incarnation),
+        b"raw-peer",
+        cluster_id=CLUSTER,
+        feature_level=FEATURE_LEVEL,
+    )
     return replace(plain, **changes).to_wire()
 
 

@@ -88,16 +88,12 @@ def test_an_exhausted_counter_fails_only_sequential_creates_with_limit_error():
     assert log.write(NUMBERED).code == errors.LimitError.code
 
 
-@pytest.mark.parametrize(
-    ("level", "second", "restarted"), [(3, "0000000000", ["/p"]), (4, "2147483648", [])]
-)
-def test_sequence_numbers_restart_at_zero_only_below_feature_level_4(level, second, restarted):
-    """Servers of older releases apply the same entries, so the results must match theirs."""
+@pytest.mark.parametrize(("level", "second"), [(3, "0000000000"), (4, "2147483648")])
+def test_sequence_numbers_restart_at_zero_only_below_feature_level_4(level, second):
+    """An old entry must keep its result when it is replayed."""
     log = aged(level, 2**31 - 1)
     batch = log.apply_all(log.command(0, requests.Multi((NUMBERED, NUMBERED))))
     assert [each[1] for each in batch.results[0].body] == ["/p/c-2147483647", f"/p/c-{second}"]
-    assert batch.restarted == restarted
-    assert log.apply_all(log.command(0, NUMBERED)).restarted == []
 
 
 @pytest.mark.parametrize(

@@ -133,7 +133,7 @@ def test_the_first_write_after_a_quiet_period_cannot_block_its_caller(bench, mon
     assert bench.log.last_index() == 1
 
 
-def test_the_log_is_written_when_no_thread_can_start(bench, monkeypatch):
+def test_the_log_is_written_when_no_more_threads_can_start(bench, monkeypatch):
     """A record that does not fit in the current half needs a thread, and must not leave the log
     locked.
     """

@@ -11,6 +11,7 @@ from coord.node.node import Node
 from coord.node.peers.hello import PROCESS_BYTES, Hello
 from coord.node.settings import NodeSettings
 from coord.raft import Member, MemberRole, Membership, NodeId, RaftConfig
+from coord.store.apply.applied import ApplyLimits
 from coord.store.memory_store import SimDisk, open_memory_store
 from coord.store.store import StoreOptions
 from tests.support.node.single import Hands, Peer
@@ -25,7 +26,10 @@ class Server(NoHost):
         self.id = NodeId(number)
         self.noise = random.Random(seed or number)
         self.disk = SimDisk()
-        self.store = open_memory_store(self.disk, StoreOptions(self.id, self.noise.randbytes))
+        limits = ApplyLimits(feature_level=trio.level)
+        self.store = open_memory_store(
+            self.disk, StoreOptions(self.id, self.noise.randbytes, limits)
+        )
         self.run = trio.run
         self.drops = ()
         """The types of messages that it fails to send."""

@@ -15,7 +15,6 @@ from click.testing import CliRunner
 from kazoo.client import KazooClient
 
 from coord.cli.root import root
-from coord.model.features import FEATURE_LEVEL
 from coord_client import digest_id
 from tests.support.cluster.processes import (
     HOST,
@@ -24,7 +23,6 @@ from tests.support.cluster.processes import (
     free_port,
     initial_members,
 )
-from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -62,8 +60,6 @@ class Scene:
         }
         self.node.start(initial_members([self.node]), environment=settings)
         self.node.wait_ready()
-        level = f"\ncoord_feature_level {FEATURE_LEVEL}"
-        wait_until(lambda: level in self.http("GET", "/metrics").text)
 
     def coord(self, *arguments, succeeds=True, **environment):
         """Run a command and return its output."""

@@ -143,8 +143,6 @@ async def test_roles_apply_once_the_user_exists(realm, server):
         connect(hosts, auth=realm.auth("hbase/node1")) as hbase,
     ):
         await hbase.create("/before")
-        while (await root.admin.status())["feature_level"] < 3:
-            await root.sync()
         await root.admin.add_role("hbase")
         await root.admin.grant("hbase", "write", "/hbase")
         await root.admin.add_user(name, roles=["hbase"])

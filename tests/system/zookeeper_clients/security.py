@@ -7,7 +7,6 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from coord.model.features import WRITE_ACL_LEVEL
 from coord.tls.authority import Holder
 from coord_client import connect, tls_context
 from tests.support.cluster.processes import READY_WITHIN_S
@@ -81,8 +80,6 @@ class Security:
             asyncio.timeout(READY_WITHIN_S),
             connect(hosts, tls=tls, auth=superuser) as client,
         ):
-            while (await client.admin.status())["feature_level"] < WRITE_ACL_LEVEL:
-                await client.sync()
             await client.admin.add_role(USER)
             await client.admin.grant(USER, "write-acl", "/")
             await client.admin.add_user(USER, password=PASSWORD, roles=[USER], sasl=True)

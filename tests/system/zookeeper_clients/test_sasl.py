@@ -26,8 +26,6 @@ PASSWORD = "sécret"
 
 async def _add_users(hosts):
     async with connect(hosts, auth=[("digest", "su:x")]) as client:
-        while (await client.admin.status())["feature_level"] < 2:
-            await client.sync()
         await client.admin.add_role("writers")
         await client.admin.grant("writers", "write", "/")
         for name in ("ann", "bob", "carl"):

@@ -74,7 +74,7 @@ class Census:
 
 class Row(NamedTuple):
     """A client's totals, as ``Activity.clients`` sends them. ``address`` and ``session`` are those
-    of its busiest connection. Version 0.10.0 reads the first five fields."""
+    of its busiest connection. Readers take the fields by position, so add new ones at the end."""
 
     address: str
     session: int
@@ -89,7 +89,7 @@ class Row(NamedTuple):
 
 
 def without_users(rows: list[list[Any]]) -> list[list[Any]]:
-    """Replace the user of each row by None. The rows of an older server have none."""
+    """Replace the user of each row by None."""
     at = Row._fields.index("user")
     return [[None if field == at else it for field, it in enumerate(row)] for row in rows]
 

@@ -9,8 +9,7 @@ disconnected before its session can expire (guarantee 4 in docs/guide/guarantees
 
 Let T be the session's timeout, G the grace period (``grace_ms``), and H the time of the client's
 last confirmed heartbeat. No leader expires the session before H + T + G, provided that all servers
-have the same election timeouts. This bound also holds for a leader of release 0.5.0 or 0.6.0.
-Once confirmations are G/2 late, these rules apply:
+have the same election timeouts. Once confirmations are G/2 late, these rules apply:
 
   1. From H + T/3 + G/2, the connection stays open, but nothing is sent on it. If this server then
      freezes or loses the client too, the client disconnects itself by H + T + G/2. kazoo can take
@@ -22,8 +21,6 @@ An idle client's H can be T/3 old when a delay begins, so rule 2 tolerates a del
 T/3 + G/2. A client that pings too rarely can have an older H. ``Dispatcher.receive`` does not
 answer such a client after a silence of T, so the client is still disconnected by H + T + G/2. The
 remaining G/2 covers clock drift, the interval between calls of ``review``, and unnoticed stalls.
-
-A follower of 0.5.0 or 0.6.0 closes its ZooKeeper connections as soon as confirmations are G/2 late.
 """
 
 from __future__ import annotations

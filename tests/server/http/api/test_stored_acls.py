@@ -20,7 +20,6 @@ from tests.support.node.single import create, put
 
 pytestmark = [
     pytest.mark.uncompiled,
-    pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True, ids=[""]),
 ]
 ENTRIES = 2_000
 NAMES = [str(n) for n in range(10)]
