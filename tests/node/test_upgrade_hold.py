@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.errors import MembershipError, NoAuthError
 from coord.model.features import FEATURE_LEVEL, SERVING_LEVEL, added_between
 from coord.raft import Member, Membership
-from coord.raft.messages import PreVote, RequestVote
+from coord.raft.messages import PreVoteRequest, VoteRequest
 from tests.support.node.single import Hands, Peer
 from tests.support.node.trio import Server, Trio
 
@@ -30,7 +30,7 @@ class OldTrio(Trio):
             server.boot(membership, settings)
             if server.id == lagging:
                 server.stop_applying()
-                server.drops = (PreVote, RequestVote)
+                server.drops = (PreVoteRequest, VoteRequest)
         for server in self.servers:
             self.announce(server, feature_level=FEATURE_LEVEL)
         self.pass_ms(2_000)

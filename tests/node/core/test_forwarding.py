@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from coord.model.features import FEATURE_LEVEL
 from coord.node.core.forwarding import FORWARD_BYTES_MAX, Forwarder
 from coord.node.peers.messages import Forward, ForwardRefused
 from coord.node.peers.outbox import PeerOutbox
@@ -35,6 +36,7 @@ class FakeDriver:
 
     def __init__(self) -> None:
         self.raft = FakeRaft()
+        self.store = Mock(machine=Mock(feature_level=FEATURE_LEVEL))
         self.is_leader = False
         self.accepts = True
         self.proposed: list[bytes] = []
@@ -223,16 +225,13 @@ def test_dropped_commands_are_resent_after_the_link_drains_even_if_others_are_ap
     assert forwarder.resends == 1
 
 
-@pytest.mark.parametrize(("told", "held"), [(5, 2), (0, 5)], ids=["new leader", "old leader"])
-def test_commands_are_not_resent_while_they_may_be_in_the_leaders_log(
-    forwarder, driver, unapplied, told, held
-):
+def test_commands_are_not_resent_while_they_may_be_in_the_leaders_log(forwarder, driver, unapplied):
     """Entries that the leader appends later do not postpone the resend further."""
     unapplied.append(b"1")
-    driver.raft.last_index = held
+    driver.raft.last_index = 2
     for _ in range(3):
         forwarder.check_progress()
-        forwarder.on_log_end(LAST_BATCH + 1, told)
+        forwarder.on_log_end(LAST_BATCH + 1, 5)
     assert forwarder.resends == 0
 
     driver.raft.applied_index, driver.raft.last_index = 5, 9

@@ -100,6 +100,16 @@ def test_a_shared_pause_longer_than_the_session_timeout_only_delays_writes(has_o
     assert not any(it.node.statistics().is_stuck for it in scene.servers)
 
 
+def test_an_idle_follower_whose_test_write_hangs_sends_its_clients_away():
+    """They would otherwise stay until one of their own writes had hung as well."""
+    scene = Scene()
+    follower = scene.followers[0]
+    follower.pause_disk()
+    scene.pass_ms(12_000)
+
+    assert scene.disconnected() == [follower]
+
+
 def test_a_shared_pause_of_an_idle_cluster_is_reported_and_leaves_it_ready():
     scene = Scene()
     pause(scene.servers)

@@ -185,7 +185,6 @@ def test_applying_a_long_acl_in_steps_gives_the_same_state(tmp_path, monkeypatch
     for is_long in (long_acls.may_have_long_acl, lambda _payload: False):
         monkeypatch.setattr(state_machine, "may_have_long_acl", is_long)
         log = Log(make_memory(tmp_path))
-        log.apply(commands.raise_feature_level(2))
         session = log.open_session()
         writes = (rq.Create("/a", b"", acl, 0, 0), rq.SetAcl("/a", acl[1:], -1), create("/b"))
         results = [log.apply(log.command(session, it)) for it in writes]
@@ -208,7 +207,6 @@ def test_applying_a_multi_with_long_acls_in_steps_gives_the_same_state(
         cold_acls()
         monkeypatch.setattr(multi, "ENTRIES_AT_ONCE", entries)
         log = Log(make_memory(tmp_path))
-        log.apply(commands.raise_feature_level(2))
         found.append((log.apply(log.command(log.open_session(), write)), contents(log.env)))
 
     assert found[0] == found[1]

@@ -7,7 +7,6 @@ from __future__ import annotations
 import pytest
 
 from coord.model import acl as acls
-from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
@@ -98,7 +97,6 @@ def test_a_replay_under_a_long_acl_catches_up_with_a_continuous_writer():
 def test_a_multi_does_not_pause_between_loading_an_acl_and_checking_it(tmp_path, monkeypatch):
     """Reads can evict the ACL while a quota's subtree is counted."""
     log, measure, counts = Log(make_memory(tmp_path)), multi.measure_ahead, []
-    log.apply(commands.raise_feature_level(2))
     log.write(rq.Create("/zookeeper/quota/a", b"", users("quota", 300), 0, 0))
 
     def evicting(*arguments):

@@ -42,7 +42,6 @@ def operation(draw, *, in_multi):
 def replay(directory, writes, changes_max, between_steps):
     """The results and the records of a new replica."""
     log = Log(make_memory(directory))
-    log.apply(commands.raise_feature_level(2))
     session, machine, results = log.open_session(), log.machine, []
     left = [commands.STAMP.pack(1, 1) + log.command(session, it) for it in writes]
     while left:

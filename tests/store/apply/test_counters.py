@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.model import commands, errors, requests
+from coord.model import errors, requests
 from coord.model.acl import OPEN
 from coord.model.recipes import queue_of
 from coord.model.znode import CreateMode, children_created, cversion_of
@@ -21,8 +21,7 @@ NUMBERED = requests.Create("/p/c-", b"", OPEN, int(CreateMode.PERSISTENT_SEQUENT
 
 def aged(level, created=0, version=0):
     """A tree at ``level``, in which /p has the counters that billions of writes would leave."""
-    log = Log(MemoryEnvironment())
-    log.apply(commands.raise_feature_level(level))
+    log = Log(MemoryEnvironment(), level=level)
     log.create("/p")
     with log.env.write() as txn:
         nodes, key = Records(txn, open_tables(log.env).nodes), PathKeys().key(b"/p")

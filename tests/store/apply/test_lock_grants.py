@@ -20,7 +20,6 @@ ALICE = (("digest", "alice:hash"),)
 
 def contend(log, mode=LOCK_WAITER, acl=OPEN, data=b"next"):
     """Return the sessions of a holder, of a waiter with ``mode``, and of another waiter."""
-    log.apply(commands.raise_feature_level(3))
     log.create("/l", acl=acl)
     sessions = first, second, third = [log.open_session() for _ in range(3)]
     log.create("/l/c-", mode=LOCK_WAITER, session=first, who=ALICE)

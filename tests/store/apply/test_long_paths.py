@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.model import commands
 from coord.model.acl import OPEN
 from coord.model.authorization import visible_error
 from coord.model.features import LEVEL_1, LEVEL_2
@@ -55,8 +54,6 @@ def test_the_stored_error_message_of_a_failed_write_is_limited_in_length(tmp_pat
     """64 results share a journal record, which every reader of history loads as a whole."""
     log, write = Log(make_memory(tmp_path)), Delete(DEEP + "/end", -1)
 
-    log.apply_all(commands.raise_feature_level(2))
-
     (result,) = log.apply_all(log.command(0, Multi((write,)) if in_multi else write)).results
 
     message = result.body[0].removeprefix("operation 1 of 1 failed: ")
@@ -68,7 +65,6 @@ def test_the_stored_error_message_of_a_failed_write_is_limited_in_length(tmp_pat
 def test_a_shortened_error_message_does_not_reveal_version_numbers(tmp_path):
     """Any client could create a readable znode at the shortened path of a protected znode."""
     log = Log(make_memory(tmp_path))
-    log.apply_all(commands.raise_feature_level(2))
     message = LEVEL_2.message_of(ValueError(f"/{'x' * 30_000} has version 7, not 3"))
     path = message.removesuffix(" has version 7, not 3")
     (created,) = log.apply_all(log.command(0, Create(path, b"", OPEN, 0, 0))).results

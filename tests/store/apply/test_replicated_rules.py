@@ -23,7 +23,6 @@ def test_a_released_lock_is_granted_only_within_512_creates_of_the_holders_entry
     """The limit belongs to feature level 3. ``later`` counts the children created after the
     holder's queue entry, including the znode ``holder`` and the waiter's entry.
     """
-    log.apply(commands.raise_feature_level(3))
     log.create("/l")
     holder, waiter = log.open_session(), log.open_session()
     log.create("/l/c-", mode=LOCK_WAITER, session=holder)

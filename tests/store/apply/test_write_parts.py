@@ -18,10 +18,7 @@ CREATE = Create("/a", VALUE, OPEN, 0, 0)
 
 @pytest.fixture
 def log():
-    """A log at feature level 2."""
-    made = Log(MemoryEnvironment())
-    made.apply(commands.raise_feature_level(2))
-    return made
+    return Log(MemoryEnvironment())
 
 
 def entries(log, session, request=CREATE, who=None):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from coord.model import commands
 from coord.model.acl import OPEN, READ, Acl
 from coord.model.requests import Create, Delete
 from coord.store.query import history
@@ -27,7 +26,6 @@ def log(tmp_path, monkeypatch):
     monkeypatch.setattr(history, "DECODED_BYTES", 1_000)
     monkeypatch.setattr(history, "SEARCHED_BYTES", 1)  # The last record can be short.
     made = Log(make_lmdb(tmp_path / "env"))
-    made.apply(commands.raise_feature_level(2))
     assert made.multi(*(Create(it, b"", acl_of(it), 0, 0) for it in PATHS)).code == 0
     yield made
     made.env.close()

@@ -7,12 +7,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Self
 
+import msgpack
 import pytest
 
 from coord.model import commands, requests
 from coord.model.acl import OPEN, Acl, Identity
 from coord.model.commands import STAMP
 from coord.model.errors import StorageError
+from coord.model.features import FEATURE_LEVEL
 from coord.model.znode import CreateMode, Stat
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
@@ -21,6 +23,8 @@ from coord.store.engine.kv import Environment, Table, WriteTxn
 from coord.store.engine.lmdb_kv import create_environment, open_environment
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query.reader import TreeReader
+from coord.store.tables import schema
+from coord.store.tables.records import Records
 from coord.store.tables.schema import TOMBSTONE_BLOB, TOMBSTONE_NODE, U64, Tables, open_tables
 from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
@@ -158,7 +162,10 @@ class FailingEnvironment:
 class Log:
     """A log that applies each entry at once. Tests inspect its ``machine`` and ``reader``."""
 
-    def __init__(self, env: Environment, limits: ApplyLimits | None = None) -> None:
+    def __init__(
+        self, env: Environment, limits: ApplyLimits | None = None, level: int = FEATURE_LEVEL
+    ) -> None:
+        """The tree starts at feature level ``level``. That takes no entry, so the first is 1."""
         self.engine = env
         self.env = WriteBehind(env)
         self.limits = limits
@@ -166,6 +173,12 @@ class Log:
         self.reader = TreeReader(self.env)
         self.now_ms = 0
         self.seqs: dict[int, int] = {}
+        if self.machine.feature_level < level:
+            with self.env.write() as txn:
+                facts = Records(txn, open_tables(self.env).facts)
+                facts.store(schema.FEATURE_LEVEL, schema.NO_CRC + msgpack.packb(level))
+                txn.commit()
+            self.reopen()
 
     def apply_all(self, *entries: bytes, kind: EntryKind = EntryKind.NORMAL) -> AppliedBatch:
         """Apply commands as one batch."""
