@@ -405,8 +405,9 @@ def test_ttls_use_log_time(log: Log) -> None:
     assert [path for path, _, _ in log.reader.reapable(110, 10)] == ["/t"]
 
 
-def test_the_feature_level_only_grows(log: Log) -> None:
+def test_the_feature_level_only_grows() -> None:
     """A request for a lower level returns the current level."""
+    log = Log(MemoryEnvironment(), level=0)
     assert log.machine.feature_level == 0
     assert log.apply(commands.raise_feature_level(3)).body == (3,)
     assert log.apply(commands.raise_feature_level(2)).body == (3,)

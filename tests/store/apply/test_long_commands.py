@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord.model import commands
 from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.features import FEATURE_LEVEL
 from coord.model.requests import Create, Delete, Multi, Set
 from coord.store.apply import quotas
 from coord.store.apply.state_machine import StateMachine
@@ -130,9 +130,8 @@ def test_closing_a_tree_frees_its_state_machine_without_garbage_collection(tmp_p
         gc.enable()
 
 
-def _large_history(log, level):
+def _large_history(log):
     """Apply a short transaction with 4 MB of history, and return its revision."""
-    log.apply(commands.raise_feature_level(level))
     acl = (*(Acl(ALL, "digest", f"{n}:{'x' * 200}") for n in range(240)), *OPEN)
     log.multi(Create("/a", b"", acl, 0, 0))
     applied = log.multi(*(Set("/a", b"%d" % n, -1) for n in range(38)), session=log.open_session())
@@ -140,11 +139,11 @@ def _large_history(log, level):
     return applied
 
 
-@pytest.mark.parametrize(("level", "records"), [(1, 1), (2, 4)])
+@pytest.mark.parametrize(("level", "records"), [(1, 1), (2, 4), (FEATURE_LEVEL, 4)])
 def test_the_history_of_one_entry_is_stored_in_bounded_records(tmp_path, level, records):
     """A single record of 60 MB would stall the server when it is written, flushed or deleted."""
-    log = Log(make_memory(tmp_path))
-    applied = _large_history(log, level)
+    log = Log(make_memory(tmp_path), level=level)
+    applied = _large_history(log)
 
     assert sum(len(key) > 8 for key in contents(log.env)["journal"]) == records
     expected = [b"%d" % n for n in range(38)]
@@ -164,7 +163,7 @@ def test_a_large_flush_is_written_by_a_thread(tmp_path, monkeypatch, is_dropped)
     monkeypatch.setattr(write_behind, "THREAD_BYTES", 1_000_000)
     logs = [Log(make_lmdb(tmp_path / "env")), Log(make_memory(tmp_path))]
     for log in logs:
-        _large_history(log, 2)
+        _large_history(log)
     threads, commit = [], LmdbWriteTxn.commit
     monkeypatch.setattr(
         LmdbWriteTxn, "commit", lambda it: (threads.append(current_thread().name), commit(it))

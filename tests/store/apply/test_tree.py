@@ -7,7 +7,14 @@ import pytest
 from coord.model import commands, errors, requests
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, READ_ONLY, WRITE, Acl
 from coord.model.events import ChangeKind
-from coord.model.limits import DATA_BYTES_MAX, INLINE_DATA_BYTES_MAX, NAME_BYTES_MAX, TTL_MS_MAX
+from coord.model.features import FEATURE_LEVEL
+from coord.model.limits import (
+    DATA_BYTES_MAX,
+    INLINE_DATA_BYTES_MAX,
+    NAME_BYTES_MAX,
+    TTL_MS_MAX,
+    VALUE_BYTES_MAX,
+)
 from coord.model.znode import CreateMode, Stat
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
@@ -104,11 +111,12 @@ def test_creating_a_grandchild_or_setting_a_child_does_not_change_pzxid(log: Log
         (requests.Create("/a", b"", OPEN, 1, 0), errors.BadArgumentsError),
         (requests.Create("/none/a", b"", OPEN, 5, 0), errors.BadArgumentsError),
         (requests.Create("/none/a", b"", OPEN, 5, TTL_MS_MAX + 1), errors.BadArgumentsError),
-        (requests.Create("/none/a", b"x" * (DATA_BYTES_MAX + 1), OPEN, 0, 0), errors.TooLargeError),
+        (
+            requests.Create("/none/a", b"x" * (VALUE_BYTES_MAX + 1), OPEN, 0, 0),
+            errors.TooLargeError,
+        ),
         (requests.Create("/none/a", b"", (), 0, 0), errors.InvalidAclError),
-        (requests.Create("/none/a", b"", (Acl(32, "world", "x"),), 0, 0), errors.InvalidAclError),
         (requests.Create("/none/a", b"", (Acl(1, "", "x"),), 0, 0), errors.InvalidAclError),
-        (requests.Create("/none/a", b"", READ_ONLY * 257, 0, 0), errors.InvalidAclError),
         (requests.Create("/none/a", b"", OPEN, 0, 0), errors.NoNodeError),
         (requests.Create("/locked/taken", b"", OPEN, 0, 0), errors.NoAuthError),
         (requests.Create("/taken", b"", OPEN, 0, 0), errors.NodeExistsError),
@@ -128,7 +136,7 @@ def test_creating_a_grandchild_or_setting_a_child_does_not_change_pzxid(log: Log
         (requests.Set("/none", b"", 5), errors.NoNodeError),
         (requests.Set("/locked", b"", 5), errors.NoAuthError),
         (requests.Set("/taken", b"", 5), errors.BadVersionError),
-        (requests.Set("/taken", b"x" * (DATA_BYTES_MAX + 1), 0), errors.TooLargeError),
+        (requests.Set("/taken", b"x" * (VALUE_BYTES_MAX + 1), 0), errors.TooLargeError),
         (requests.SetAcl("/none", (), 5), errors.InvalidAclError),
         (requests.SetAcl("/none", OPEN, 5), errors.NoNodeError),
         (requests.SetAcl("/locked", OPEN, 5), errors.NoAuthError),
@@ -177,8 +185,24 @@ def test_the_super_identity_can_set_data_without_write_permission(log: Log) -> N
     assert log.write(requests.Set("/a", b"2", -1), who=(("super", ""),)).code == 0
 
 
+@pytest.mark.parametrize(
+    ("request_", "error"),
+    [
+        (requests.Create("/none/a", b"x" * (DATA_BYTES_MAX + 1), OPEN, 0, 0), errors.TooLargeError),
+        (requests.Create("/none/a", b"", (Acl(32, "world", "x"),), 0, 0), errors.InvalidAclError),
+        (requests.Create("/none/a", b"", READ_ONLY * 257, 0, 0), errors.InvalidAclError),
+        (requests.Set("/taken", b"x" * (DATA_BYTES_MAX + 1), 0), errors.TooLargeError),
+    ],
+)
+def test_level_1_keeps_its_lower_limits(request_, error):
+    log = Log(MemoryEnvironment(), level=1)
+    log.create("/taken")
+    assert log.write(request_).code == error.code
+
+
 @pytest.mark.uncompiled
-def test_duplicate_acl_entries_are_removed(log: Log) -> None:
+def test_duplicate_acl_entries_are_removed_at_level_1() -> None:
+    log = Log(MemoryEnvironment(), level=1)
     log.create("/a", acl=(*READ_ONLY, *READ_ONLY, Acl(ALL, *ALICE)))
     log.create("/b", acl=OPEN * 2)
     found, opened = log.reader.acl("/a"), log.reader.acl("/b")
@@ -209,8 +233,8 @@ def test_ephemerals_belong_to_their_session_and_have_no_children(log: Log) -> No
     assert refused.code == errors.NoChildrenForEphemeralsError.code
 
 
-def test_a_session_cannot_exceed_its_limit_of_ephemerals() -> None:
-    log = Log(MemoryEnvironment(), ApplyLimits(ephemerals_per_session=2))
+def test_a_session_cannot_exceed_its_limit_of_ephemerals_at_level_1() -> None:
+    log = Log(MemoryEnvironment(), ApplyLimits(ephemerals_per_session=2), level=1)
     session = log.open_session()
 
     def one_more() -> int:
@@ -228,9 +252,17 @@ def test_container_and_ttl_nodes_have_ephemeral_owner_zero(log: Log) -> None:
     assert log.stat("/c").ephemeral_owner == log.stat("/t").ephemeral_owner == 0
 
 
-@pytest.mark.parametrize("size", [INLINE_DATA_BYTES_MAX, INLINE_DATA_BYTES_MAX + 1, DATA_BYTES_MAX])
-def test_large_data_is_returned_by_reads_changes_and_history(log: Log, size: int) -> None:
+@pytest.mark.parametrize(
+    ("level", "size"),
+    [
+        (FEATURE_LEVEL, INLINE_DATA_BYTES_MAX),
+        (FEATURE_LEVEL, INLINE_DATA_BYTES_MAX + 1),
+        (1, DATA_BYTES_MAX),
+    ],
+)
+def test_large_data_is_returned_by_reads_changes_and_history(level: int, size: int) -> None:
     """Data above 1 KiB is stored separately, in the table ``blobs``."""
+    log = Log(MemoryEnvironment(), level=level)
     old, new = b"o" * size, b"n" * size
     log.create("/a", old)
     batch = log.apply_all(log.command(0, requests.Set("/a", new, -1)))

@@ -25,6 +25,7 @@ from coord.model.requests import (
     SetAcl,
 )
 from coord.model.znode import CreateMode, Stat
+from coord.store.engine.memory_kv import MemoryEnvironment
 from tests.support.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
 __all__ = ["log"]
@@ -126,9 +127,10 @@ def test_two_large_values_in_one_transaction_do_not_overwrite_each_other(log: Lo
         (create("/a", b"x" * (TXN_BYTES_MAX // 2)), create("/b", b"x" * (TXN_BYTES_MAX // 2))),
     ],
 )
-def test_a_transaction_with_too_many_operations_or_bytes_is_rejected(
-    log: Log, operations: tuple[Operation, ...]
+def test_a_transaction_with_too_many_operations_or_bytes_is_rejected_at_level_1(
+    operations: tuple[Operation, ...],
 ) -> None:
+    log = Log(MemoryEnvironment(), level=1)
     applied = log.write(Multi(operations))
     assert applied.code == errors.TooLargeError.code
     assert log.reader.get("/a") is None
@@ -218,8 +220,9 @@ def _command_with(operations: list[list[object]]) -> bytes:
     return packed
 
 
-def test_a_transaction_that_would_produce_too_much_history_is_rejected(log: Log) -> None:
+def test_a_transaction_that_would_produce_too_much_history_is_rejected_at_level_1() -> None:
     """Setting a znode a thousand times would store its large ACL a thousand times."""
+    log = Log(MemoryEnvironment(), level=1)
     others = (
         Acl(ALL, "digest", f"{who:03}:" + "x" * 240) for who in range(LEVEL_1.acl_entries - 1)
     )

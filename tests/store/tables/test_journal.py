@@ -7,6 +7,7 @@ import pytest
 from coord.model import commands, requests
 from coord.model.acl import OPEN, READ_ONLY, Acl
 from coord.model.errors import BadArgumentsError, CompactedError, CorruptionError
+from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import HISTORY_ENTRIES_MAX
 from coord.model.steps import to_end
 from coord.model.znode import CreateMode
@@ -21,11 +22,17 @@ __all__ = ["log"]
 CHECKPOINT = 1_024
 
 
-def limited(entries: int = HISTORY_ENTRIES_MAX, size: int = 2**40, age_ms: int = 2**40) -> Log:
+def limited(
+    entries: int = HISTORY_ENTRIES_MAX,
+    size: int = 2**40,
+    age_ms: int = 2**40,
+    level: int = FEATURE_LEVEL,
+) -> Log:
     """A log that keeps little history."""
     return Log(
         MemoryEnvironment(),
         ApplyLimits(history_entries=entries, history_bytes=size, history_age_ms=age_ms),
+        level,
     )
 
 
@@ -201,8 +208,7 @@ def test_history_far_over_its_size_limit_is_trimmed_at_once_from_feature_level_2
 ) -> None:
     """Level 1 must keep the same history as release 0.1.0. Write results survive the trimming."""
     value = bytes(2_000)
-    log = limited(size=200 * 2_300)
-    log.apply(commands.raise_feature_level(level))
+    log = limited(size=200 * 2_300, level=level)
     session = log.open_session()
     log.create("/a", value, session=session)
     created = log.machine.result_of(session, 1)

@@ -46,8 +46,8 @@ def test_a_new_session_has_its_entrys_index_as_id_and_generation_1(log: Log) -> 
     assert (row.last_seq, row.acked, row.ephemerals) == (0, 0, 0)
 
 
-def test_opening_a_session_beyond_the_limit_fails_until_another_is_closed() -> None:
-    log = Log(MemoryEnvironment(), ApplyLimits(sessions=2))
+def test_opening_a_session_beyond_the_limit_fails_at_level_1_until_another_is_closed() -> None:
+    log = Log(MemoryEnvironment(), ApplyLimits(sessions=2), level=1)
     first, _ = log.open_session(), log.open_session()
     opening = commands.open_session(1_000, b"", "", "")
     assert log.apply(opening).code == LimitError.code
