@@ -40,27 +40,38 @@ class Mistake:
     links: tuple[tuple[str, str], ...]
     cause: str
     remedy: str
+    kind: Cause
     survives: int = 0
 
 
 MISTAKES = {
-    "port": Mistake(TO_THIRD, "Connection refused", ADDRESS),
-    "name": Mistake(TO_THIRD, "Name or service not known", "cannot resolve h"),
-    "name server": Mistake(FROM_THIRD, "Temporary failure in name resolution", "cannot resolve h"),
-    "inbound firewall": Mistake(TO_THIRD, "no answer within 1 s", ADDRESS),
-    "outbound firewall": Mistake(FROM_THIRD, "no answer within 1 s", ADDRESS),
-    "firewall between followers": Mistake((("second", "third"),), "No route to host", ADDRESS),
-    "certificate": Mistake(BOTH_WAYS, "TLS handshake failed: unknown CA", "certificates"),
+    "port": Mistake(TO_THIRD, "Connection refused", ADDRESS, Cause.CONNECTION_REFUSED),
+    "name": Mistake(TO_THIRD, "Name or service not known", "cannot resolve h", Cause.UNRESOLVED),
+    "name server": Mistake(
+        FROM_THIRD, "Temporary failure in name resolution", "cannot resolve h", Cause.UNRESOLVED
+    ),
+    "inbound firewall": Mistake(TO_THIRD, "no answer within 1 s", ADDRESS, Cause.TIMEOUT),
+    "outbound firewall": Mistake(FROM_THIRD, "no answer within 1 s", ADDRESS, Cause.TIMEOUT),
+    "firewall between followers": Mistake(
+        (("second", "third"),), "No route to host", ADDRESS, Cause.OTHER
+    ),
+    "certificate": Mistake(
+        BOTH_WAYS, "TLS handshake failed: unknown CA", "certificates", Cause.TLS
+    ),
     "version": Mistake(
         BOTH_WAYS,
-        "server {third} supports feature level 2, but the cluster is at level 3",
+        "server {third} supports feature level 6, but the cluster needs level 7",
         "upgrade server",
+        Cause.TOO_OLD,
     ),
     "id": Mistake(
-        TO_THIRD, "server {third} was dialled, but this is server 9", "reason for the refusal"
+        TO_THIRD,
+        "server {third} was dialled, but this is server 9",
+        "reason for the refusal",
+        Cause.PEER_REFUSED,
     ),
-    "disk": Mistake((), "disk: 0 bytes free, 9 needed", "its quarantine/"),
-    "quota": Mistake((), "quota: 9 replicated bytes of 9", "storage.quota_bytes", 1),
+    "disk": Mistake((), "disk: 0 bytes free, 9 needed", "its quarantine/", Cause.DISK),
+    "quota": Mistake((), "quota: 9 replicated bytes of 9", "storage.quota_bytes", Cause.QUOTA, 1),
 }
 
 
@@ -72,7 +83,7 @@ class Scene:
         second, third = (it for it in trio.servers if it is not trio.leader)
         ids = {"leader": trio.leader.id, "second": second.id, "third": third.id}
         cause = mistake.cause.format(**ids)
-        fault = Fault.read(cause)
+        fault = Fault(cause, mistake.kind, str(third.id) if mistake.kind is Cause.TOO_OLD else "")
         faults = [LinkFault.of(ids[a], ids[b], f"h{ids[b]}:2281", fault) for a, b in mistake.links]
         self.third = third.id
         self.details = [f"at {it.address}: {cause}" for it in faults] or [cause.partition(": ")[2]]
