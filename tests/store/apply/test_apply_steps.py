@@ -153,11 +153,13 @@ def test_entries_are_applied_between_the_steps_of_a_flush(log: Log) -> None:
 @pytest.mark.slow
 def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
     """The test also checks that after a failed flush, apply must wait until a flush succeeds."""
-    log.apply_all(*creating(DIGEST_SAMPLE_ENTRIES - log.machine.applied_index))
+    log.skip_to(1)
+    log.machine.flush_tree()  # The first entry raises the format, which asks for a flush.
+    log.apply_all(*creating(DIGEST_SAMPLE_ENTRIES - 1))
     sampled = log.machine.applied_index
     with log.env.read() as txn:
         assert list(log.machine.digests) == [(sampled, digest_of(log.env, txn)[0])]
-    assert StateMachine(WriteBehind(log.engine)).applied_index == 0
+    assert StateMachine(WriteBehind(log.engine)).applied_index == 1
     assert isinstance(log.engine, FailingEnvironment)
     must_flush = [log.machine.must_flush]
     log.engine.left = STEP_RECORDS + 1
@@ -176,7 +178,8 @@ def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
     assert must_flush == [False, False, True, True, False]
     log.apply_all(*creating(1, "/m"))
     whole = Log(MemoryEnvironment())
-    whole.apply_all(*creating(DIGEST_SAMPLE_ENTRIES))
+    whole.skip_to(1)
+    whole.apply_all(*creating(DIGEST_SAMPLE_ENTRIES - 1))
     assert list(log.machine.digests) == [(sampled, whole.machine.digest)]
 
 
