@@ -17,7 +17,7 @@ from coord.model import requests
 from coord.model.causes import Cause
 from coord.model.errors import ConnectionLostError, NoAuthError, UnimplementedError
 from coord_client import sync
-from tests.cli.monitor.reports import status_of
+from tests.cli.monitor.reports import report, status_of
 from tests.support.client.virtual import VirtualLoop
 
 TIMEOUT_S, STALL_S, SOON_S = 600, 300, 15
@@ -53,11 +53,14 @@ def run(monkeypatch, tmp_path):
             if isinstance(servers[index], Exception):
                 raise servers[index]
             await asyncio.sleep(began_s + servers[index] - clock())
-            if op != requests.STATUS:
-                raise UnimplementedError("only the status is known")
+            if op not in (requests.STATUS, requests.DIAGNOSTICS, requests.ACTIVITY):
+                raise UnimplementedError("only the status and the reports are known")
             status = status_of(index + 1, 3, lag={"is_caught_up": clock() >= began_s + ready_s})
-            is_led = clock() >= began_s + elected_s
-            return (status if is_led else status | {"leader": 0, "role": "follower"},)
+            if clock() < began_s + elected_s:
+                status |= {"leader": 0, "role": "follower"}
+            if op == requests.STATUS:
+                return (status,)
+            return ({**report(index + 1).details, "status": status},)
 
         with asyncio.Runner(loop_factory=VirtualLoop) as runner:
             clock = runner.get_loop().time
