@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
+import json
 import math
 import re
 from typing import Final
@@ -30,20 +30,18 @@ _PART: Final = r"(\d+(?:\.\d*)?|\.\d+)\s*([A-Za-z]+)\s*"
 _CHARACTERS_MAX: Final = 40
 
 
-def decode_text(data: bytes, origin: str) -> str:
-    """Decode UTF-8, or UTF-16 with a byte order mark, as Windows editors and PowerShell write.
+def decode_text(data: bytes, origin: str, *, errors: str = "strict") -> str:
+    """Decode UTF-8, or the UTF-16 that Windows editors and PowerShell write.
 
-    Removes the mark and converts CRLF to LF. Raises ConfigError that names ``origin``.
+    Removes a byte order mark and converts CRLF to LF. ``errors`` is as for ``bytes.decode``. Raises
+    ConfigError that names ``origin``.
     """
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16") if is_utf16 else data.removeprefix(codecs.BOM_UTF8).decode()
+        return data.decode(json.detect_encoding(data), errors).replace("\r\n", "\n")
     except UnicodeDecodeError as error:
-        if is_utf16:
-            raise ConfigError(f"{origin} is not valid UTF-16; save it as UTF-8") from None
-        line = error.object.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{origin} is not valid UTF-8 (line {line})") from None
-    return text.replace("\r\n", "\n")
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        problem = f"{origin} is not valid {error.encoding.upper()} (line {line})"
+        raise ConfigError(f"{problem}; save it as UTF-8") from None
 
 
 def parse_duration_s(raw: object) -> float:

@@ -50,5 +50,11 @@ def test_errors_give_the_line_and_no_password(rest, message):
 
 
 def test_bytes_that_are_not_utf8_give_the_password_that_java_reads():
-    text = decode_jaas(b'Server { Module required user_a="caf\xe9"; };', "f")
+    text = decode_jaas(b'Server { Module required user_a="caf\xe9"; };')
     assert server_users(text) == {"a": "caf\ufffd"}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_slash_before_crlf_comments_out_only_its_own_line(encoding):
+    data = 'Server { Module required /\r\nuser_a="café"; };'.encode(encoding)
+    assert server_users(decode_jaas(data)) == {"a": "café"}

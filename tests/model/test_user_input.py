@@ -8,7 +8,7 @@ from coord.model.errors import ConfigError
 from coord.model.user_input import decode_text, parse_duration_s, parse_size_bytes, trim_path
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
 def test_decode_text_removes_a_byte_order_mark_and_normalizes_crlf(encoding, ending):
     assert decode_text(f"é {ending}b".encode(encoding), "file") == "é \nb"
@@ -18,6 +18,11 @@ def test_invalid_utf8_is_rejected_with_the_file_name_and_line():
     """Latin-1 cannot be distinguished from other single-byte encodings, so it is not guessed."""
     with pytest.raises(ConfigError, match=r"a\.txt is not valid UTF-8 \(line 2\)"):
         decode_text("a\né".encode("latin-1"), "a.txt")
+
+
+def test_truncated_utf16_is_rejected_with_its_encoding_and_line():
+    with pytest.raises(ConfigError, match=r"not valid UTF-16-.E \(line 2\); save it as UTF-8"):
+        decode_text("\u010a\nb".encode("utf-16")[:-1], "a.txt")
 
 
 @pytest.mark.parametrize(

@@ -113,8 +113,7 @@ def read(path: Path, config_id: str) -> Statement:
     source = _Preprocessor(config_id)
     for file, number, text in source.lines(path, 0):
         current: Statement | None = None
-        # Remove passwords first: they may contain anything, and must stay out of the report.
-        for token in _TOKEN.finditer(_PASSWORD.sub("auth_pass", text)):
+        for token in _tokens(text):
             siblings, where = blocks[-1].children, f"{file}, line {number}"
             if token["bad"]:
                 raise ConfigError(f"{where}: a quotation mark is not closed")
@@ -137,6 +136,11 @@ def read(path: Path, config_id: str) -> Statement:
         source.skip("}", block.file, block.line, reason)
     root.children += source.skipped()
     return root
+
+
+def _tokens(text: str) -> Iterator[re.Match[str]]:
+    # Remove passwords first: they may contain anything, and must stay out of the report.
+    return _TOKEN.finditer(_PASSWORD.sub("auth_pass", text))
 
 
 def unquote(word: str) -> str:
@@ -173,7 +177,11 @@ class _Preprocessor:
         """Yield (file, line number, text) for each preprocessed line."""
         self._parameters["_PWD"] = folder = str(path.absolute().parent)
         pending, first = "", 0
-        for number, line in enumerate(re.split("[\r\n]", _decode(path)), 1):
+        # keepalived accepts any encoding, so comments and passwords need not be UTF-8.
+        content = decode_text(
+            read_bytes(path, bytes_max=_FILE_BYTES_MAX), str(path), errors="replace"
+        )
+        for number, line in enumerate(re.split("[\r\n]", content), 1):
             # Replace no-break spaces, which come from copying web pages.
             text = pending + line.replace("\u00a0", " ").strip()
             first = first if pending else number
@@ -216,6 +224,8 @@ class _Preprocessor:
 
     def _expand(self, text: str, path: Path, number: int, depth: int) -> Iterator[str]:
         self._spend(text, path, number, depth)
+        if "\ufffd" in text and any("\ufffd" in (each["word"] or "") for each in _tokens(text)):
+            raise ConfigError(f"{path} is not valid UTF-8 (line {number}); save it as UTF-8")
         if found := re.match(r"@(\^?)(\S+)\s*(.*)", text, re.DOTALL):
             self._is_id_expected |= bool(found[1]) or found[2] == self._config_id
             if (found[2] == self._config_id) != bool(found[1]):
@@ -242,12 +252,3 @@ def _alternatives(pattern: str) -> Iterator[str]:
     parts = re.split(r"\{([^{}]*,[^{}]*)\}", pattern)
     choices = [each.split(",") if index % 2 else [each] for index, each in enumerate(parts)]
     return map("".join, itertools.product(*choices))
-
-
-def _decode(path: Path) -> str:
-    data = read_bytes(path, bytes_max=_FILE_BYTES_MAX)
-    try:
-        return decode_text(data, str(path))
-    except ConfigError:
-        # keepalived accepts any encoding, and comments may not be UTF-8. Retry without comments.
-        return decode_text(re.sub(rb"(?m)(^|\s)[#!][^\n\"']*$", rb"\1", data), str(path))

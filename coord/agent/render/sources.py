@@ -8,6 +8,7 @@ following it.
 from __future__ import annotations
 
 import asyncio
+import codecs
 import concurrent.futures
 import contextlib
 import functools
@@ -62,7 +63,9 @@ class Readers:
         check_path(str(path))
         data = self._read("get", str(path))
         if data is not None:
-            return decode_text(data, f"the value of {path}")
+            # Without a mark, a value that has a null byte near its start would count as UTF-16.
+            mark = codecs.BOM_UTF8 if 0 in data[:2] else b""
+            return decode_text(mark + data, f"the value of {path}")
         if default is _REQUIRED:
             raise ValueError(f"the znode {path} does not exist; create it or give get() a default")
         return default

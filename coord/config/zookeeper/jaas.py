@@ -5,13 +5,12 @@ Any word of a malformed file may be part of a password, so errors never quote th
 
 from __future__ import annotations
 
-import codecs
+import json
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from coord.model.errors import ConfigError
-from coord.model.user_input import decode_text
 
 _LETTER: Final = r"A-Za-z$_*\xa0-\U0010ffff"
 # As in Java's parser, a single slash starts a line comment. If "\n" directly follows the slash, the
@@ -54,11 +53,9 @@ class _Module(NamedTuple):
     options: dict[str, _Token]
 
 
-def decode_jaas(data: bytes, origin: str) -> str:
-    """Decode a JAAS file. As in Java, bytes that are invalid in UTF-8 become U+FFFD."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return decode_text(data, origin)
-    return data.decode("utf-8-sig", "replace")
+def decode_jaas(data: bytes, _origin: str = "") -> str:
+    """Decode a JAAS file. As in Java, invalid bytes become U+FFFD and line endings are kept."""
+    return data.decode(json.detect_encoding(data), "replace")
 
 
 def server_users(
@@ -74,12 +71,12 @@ def server_users(
 
 def has_users(data: bytes, origin: str, section: str) -> bool:
     """Whether ``section`` defines DIGEST-MD5 users. Raises ConfigError."""
-    return bool(_users(_section(decode_jaas(data, origin), origin, section)))
+    return bool(_users(_section(decode_jaas(data), origin, section)))
 
 
 def keytab_of(data: bytes, origin: str, section: str) -> str:
     """The keytab in ``section``, or "" if it does not use Kerberos. Raises ConfigError."""
-    modules = _section(decode_jaas(data, origin), origin, section)
+    modules = _section(decode_jaas(data), origin, section)
     kerberos = [it.options for it in modules if it.name.endswith(".Krb5LoginModule")]
     if not kerberos:
         return ""

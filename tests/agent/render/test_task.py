@@ -167,6 +167,13 @@ async def test_a_failed_reload_is_retried_until_it_succeeds_even_after_a_restart
     assert (dest.parent / "log").read_text() == "x\n"
 
 
+@pytest.mark.parametrize(("data", "text"), [(b"1\0", "1\0"), ("é".encode("utf-16"), "é")])
+async def test_a_value_is_utf16_only_if_it_has_a_byte_order_mark(client, dest, data, text):
+    await client.create("/value", data)
+    assert await Renderer(client, dest, VALUE).once() == 0
+    assert dest.read_bytes() == text.encode()
+
+
 async def test_a_template_error_keeps_the_file_until_the_data_is_fixed(client, dest):
     await client.create("/value", b'{"n": 1}')
     async with Renderer(client, dest, "\n{{ (get('/value') | from_json).n }}") as renderer:

@@ -540,7 +540,7 @@ def test_shell_metacharacters_in_a_script_are_quoted(run):
 
 
 def test_line_endings_and_encodings_do_not_change_the_result(run):
-    text = f"# r\u00e9seau\n{PAIR}"
+    text = f"# r\u00e9seau\n{PAIR} ! l'\u00e9t\u00e9"
     expected = run(text).stdout
     for data in (text.encode("latin-1"), text.replace("\n", "\r\n").encode("utf-8-sig")):
         assert run(data).stdout == expected
@@ -554,6 +554,9 @@ def test_line_endings_and_encodings_do_not_change_the_result(run):
         ("\nvrrp_instance a {\n", "k.conf:2: } (left out): this block is not closed"),
         ("{", "line 1: unexpected {"),
         ('script "a', "line 1: a quotation mark is not closed"),
+        (b'\nscript "a # caf\xe9"', "is not valid UTF-8 (line 2)"),
+        (b"include caf\xe9.conf", "is not valid UTF-8 (line 1)"),
+        (b'$A=a#\xe9\nscript "${A}"', "is not valid UTF-8 (line 2)"),
         ("include k.conf", "the includes are circular"),
         ("$A=$A $A\n$A", "line 2: too much text, or a circular parameter"),
     ],

@@ -93,6 +93,17 @@ def test_java_properties_syntax(text):
     assert list(translated(text)) == list(translated(ENSEMBLE))
 
 
+@pytest.mark.parametrize("line", ["dataDir=/srv/zürich", "\xa0clientPort=1"])
+def test_a_key_or_used_value_that_is_not_utf8_is_refused_with_its_line(line):
+    with pytest.raises(ConfigError, match=r"zoo\.cfg, line 7: .* is not valid UTF-8"):
+        run(f"{ENSEMBLE}{line}".encode("latin-1"))
+
+
+def test_a_value_that_is_not_carried_over_may_have_any_encoding():
+    text = f"{ENSEMBLE}ssl.keyStore.password=café"
+    assert list(translated(text.encode("latin-1"))) == list(translated(text))
+
+
 @pytest.mark.parametrize(
     ("line", "peer", "client", "advertised"),
     [

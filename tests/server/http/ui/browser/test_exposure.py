@@ -233,6 +233,19 @@ def test_loading_at_a_path_below_the_exported_root_loads_only_that_subtree(visit
     assert app.get(f"{top}/part").data == b"part"
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_exported_path_is_suggested_as_the_place_to_load(visit, app, encoding):
+    top = f"/suggested-{encoding}"
+    app.create(top)
+    text = json.dumps({"coord_export": 1, "path": f"{top}/part", "znodes": {".": {}}})
+    page, dialog = visit(top)
+    press(page, "Load")
+    file = {"name": "a.json", "mimeType": "application/json", "buffer": text.encode(encoding)}
+    dialog.get_by_label("File").set_input_files(file)
+    place = dialog.get_by_label("Load at").element_handle()
+    page.wait_for_function("([input, path]) => input.value === path", arg=[place, f"{top}/part"])
+
+
 def test_a_file_with_a_huge_sequence_counter_can_be_loaded_without_it(visit, app):
     """The option appears only after the server has refused to advance the counter."""
     app.create("/counted")

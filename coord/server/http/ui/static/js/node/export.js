@@ -34,17 +34,20 @@ export async function downloadExport(path) {
   }
 }
 
-/** Decodes UTF-8 or UTF-16, like the server. Detection relies on JSON starting with an ASCII character. */
-function textOfFile(bytes) {
-  const encoding = bytes[0] === 0xff || bytes[1] === 0 ? "utf-16le" : bytes[0] === 0xfe || bytes[0] === 0 ? "utf-16be" : "utf-8";
-  return new TextDecoder(encoding).decode(bytes);
+/** Unlike `blob.text()`, a FileReader decodes UTF-16 that has a byte order mark. */
+function textOf(blob) {
+  return new Promise((resolve) => {
+    const reader = new FileReader();
+    reader.onloadend = () => resolve(reader.result);
+    reader.readAsText(blob);
+  });
 }
 
 /** Returns the path that a file was exported from, if any. The server reports invalid files. */
 async function originOf(blob) {
   try {
     if (isTooLarge(blob)) return undefined;
-    const { path } = JSON.parse(textOfFile(new Uint8Array(await blob.arrayBuffer())));
+    const { path } = JSON.parse(await textOf(blob));
     return typeof path === "string" ? path : undefined;
   } catch {
     return undefined;
