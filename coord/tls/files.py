@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import ssl
@@ -130,8 +131,13 @@ def _load_identity(context: ssl.SSLContext, cert: Path, key: Path) -> None:
         raise ConfigError(text).because(Cause.UNSUITABLE)
 
     read_certificates(cert)
-    if b"PRIVATE KEY-----" not in (data := read_file(key)):
+    data = read_file(key)
+    if "PRIVATE KEY-----" not in decode_text(data, os.fspath(key), errors="replace"):
         raise _lacking(key, data, "private key")
+    for path in (cert, key):  # OpenSSL reads these two files itself.
+        if not (encoding := json.detect_encoding(read_file(path))).startswith("utf-8"):
+            text = f"{path} is encoded as {encoding.upper()}; save it as UTF-8"
+            raise ConfigError(text).because(Cause.UNSUITABLE)
     try:
         context.load_cert_chain(cert, key, refuse_password)
     except OSError as error:

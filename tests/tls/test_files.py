@@ -63,6 +63,10 @@ def test_the_client_variable_coord_auth_file_is_not_read_as_a_server_setting():
     assert not load({"COORD_AUTH_FILE": "f"}, peers_insecure=True).auth.required
 
 
+def in_utf16(file):
+    return file.read_text().encode("utf-16")
+
+
 def encrypted(pki):
     """A key with a password."""
     encryption = serialization.BestAvailableEncryption(b"secret")
@@ -99,6 +103,9 @@ def encrypted(pki):
         ("tls.key", lambda pki: pki.ca.key_pem()[:-99], "", ALWAYS),
         ("tls.key", lambda pki: pki.ca.key_pem(), "is not the key of", AFTER_A_RUN),
         ("tls.key", encrypted, "is encrypted", NEVER),
+        ("tls.crt", lambda pki: in_utf16(pki.server() / "tls.crt"), "UTF-16; save it", NEVER),
+        ("tls.key", lambda pki: in_utf16(pki.server() / "tls.key"), "UTF-16; save it", NEVER),
+        ("tls.key", lambda _: bytes(227), "contains no PEM private key", AFTER_A_RUN),
     ],
 )
 def test_the_error_for_a_bad_tls_file_names_the_file_and_the_fault(
