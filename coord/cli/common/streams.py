@@ -2,28 +2,20 @@
 
 from __future__ import annotations
 
-import codecs
 import errno
 import io
 import os
 import sys
-from typing import Any, Final
-
-_SUBSTITUTE: Final = "coord.substitute"
-_IN_ASCII: Final = {
-    "…": "...", "→": "->", "–": "-", "×": "x", "≤": "<=", "├": "|", "│": "|", "└": "`", "─": "-",
-}  # fmt: skip
-"""Replacements for the symbols that coord's own messages and drawings use."""
+from typing import Any
 
 
 def configure() -> None:
-    """Make standard output and standard error replace the characters that their encoding lacks.
+    """Make standard output and standard error escape the characters that their encoding lacks.
 
     On Windows, a pipe or file gets UTF-8 instead of the system's code page, unless PYTHONIOENCODING
     names an encoding. A stream that was closed at startup is redirected to the null device. Only
     the entry point may call this.
     """
-    codecs.register_error(_SUBSTITUTE, _substitute)
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if stream is None:
@@ -33,7 +25,7 @@ def configure() -> None:
             setattr(sys, name, stream)
         if not isinstance(stream, io.TextIOWrapper):
             continue
-        stream.reconfigure(errors=_SUBSTITUTE)
+        stream.reconfigure(errors="backslashreplace")
         if os.name == "nt" and not stream.isatty():
             setattr(sys, name, _redirected_on_windows(stream))
 
@@ -42,12 +34,6 @@ def require_stdout() -> None:
     """Raise OSError if standard output was closed at startup, as data would be silently lost."""
     if sys.__stdout__ is None:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-
-
-def _substitute(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeEncodeError), "these streams are only written"
-    missing = error.object[error.start : error.end]
-    return "".join(_IN_ASCII.get(char) or ascii(char)[1:-1] for char in missing), error.end
 
 
 def _redirected_on_windows(stream: io.TextIOWrapper) -> io.TextIOWrapper:

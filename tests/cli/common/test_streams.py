@@ -48,7 +48,7 @@ def test_text_output_replaces_characters_that_cannot_be_encoded():
     tree = run("tree", "/a", PYTHONIOENCODING="latin-1")
 
     assert created.stdout.splitlines() == [b"/a/gr\xfc\xdfe \\u6771\\u4eac"]
-    assert tree.stdout.splitlines()[1] == b"`-- gr\xfc\xdfe \\u6771\\u4eac"
+    assert tree.stdout.splitlines()[1] == b"\\u2514\\u2500\\u2500 gr\xfc\xdfe \\u6771\\u4eac"
     # By default, a pipe gets UTF-8, even on Windows, instead of the system's code page.
     assert run("tree", "/a").stdout.decode().splitlines()[1] == f"└── {TEXT}"
 
