@@ -16,8 +16,7 @@ from coord.model.causes import Cause
 from coord.model.errors import ConfigError
 from coord.model.user_input import decode_text
 from coord.store.datadir.files import REVOKED_FILE
-from coord.store.engine.durability import sync_directory
-from coord.store.engine.lmdb_kv import sync_file
+from coord.store.engine.durability import replacing
 from coord.tls import revocation
 from coord.tls.certificates import MALFORMED
 from coord.tls.files import CA_FILE, CRL_FILE, is_present, read_file
@@ -91,7 +90,8 @@ class RevocationFiles:
             return
         try:
             if (contents := self.revoked.pem()) != self._saved.pem():
-                _replace(self._copy, contents)
+                with replacing(self._copy) as file:
+                    file.write(contents)
         except OSError as error:
             text = f"cannot save the revocation lists in {self._copy}: {error.strerror}"
             if text != self._save_error:
@@ -145,11 +145,3 @@ def _read_copy(path: Path) -> Revoked:
             f"{path} is damaged: replace it with another server's, or delete it if the installed"
             " revocation lists are complete"
         ).because(Cause.UNSUITABLE) from error
-
-
-def _replace(path: Path, contents: bytes) -> None:
-    draft = path.with_suffix(".draft")
-    draft.write_bytes(contents)
-    sync_file(draft)
-    draft.replace(path)
-    sync_directory(path.parent)

@@ -15,6 +15,7 @@ from coord.model.causes import Cause
 from coord.model.errors import StorageError
 from coord.store.datadir import former_cluster
 from coord.store.datadir.former_cluster import FormerCluster
+from coord.store.engine import durability
 from tests.support.client.virtual import fast_in_virtual_time
 
 PEERS = {number: f"h{number}:2281" for number in (1, 2, 3)}
@@ -115,7 +116,7 @@ async def test_a_single_surviving_peer_blocks_serving_until_it_is_wiped(restored
 
 @fast_in_virtual_time
 async def test_a_failure_to_record_the_running_peers_raises_storage_error(restored, monkeypatch):
-    monkeypatch.setattr(former_cluster, "sync_all", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    monkeypatch.setattr(durability, "sync_all", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     with pytest.raises(StorageError, match="full"):
         await restored.serves({1: "old"}, running_s=1)
     assert former_cluster.pending(restored.node.dir)

@@ -13,7 +13,6 @@ from coord.cli.common.arguments import PATH
 from coord.cli.common.progress import Progress
 from coord.cli.common.signals import terminating
 from coord.cli.migrate import shared
-from coord.cli.migrate.private_file import replacing
 from coord.cli.migrate.readable_export import export_readable
 from coord.migrate.replay import VERSION_DIRECTORY
 from coord.migrate.scan import NO_WATCH, Scope
@@ -26,6 +25,7 @@ from coord.model.errors import CoordError, ForeignDataError, NoNodeError, Storag
 from coord.model.steps import to_end
 from coord.protocol.zookeeper.jute import packed_buffer
 from coord.revert.exclusions import refuse_mistyped, unmatched_warning
+from coord.store.engine.durability import replacing
 
 
 @click.command("export")
@@ -112,7 +112,7 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
             # ZooKeeper takes its zxid from the file name. Use a later epoch than coord's, so that
             # this zxid exceeds any that coord's clients saw.
             file = file or directory / f"snapshot.{(staging.zxid // 2**32 + 2) * 2**32:x}"
-            with replacing(file) as opened:
+            with replacing(file, is_private=True) as opened:
                 write_snapshot(opened, staging, progress)
             count = len(staging)
     except CoordError:  # coord's timeout error is also an OSError, but not a storage error.

@@ -16,13 +16,13 @@ from coord.cli.common.signals import terminating
 from coord.cli.common.streams import require_stdout
 from coord.cli.data.revert.options import scope_of
 from coord.cli.data.revert.sources import Options
-from coord.cli.migrate.private_file import replacing
 from coord.model.errors import NoAuthError, StorageError
 from coord.model.limits import MIB
 from coord.model.steps import to_end
 from coord.revert import readable
 from coord.revert.exclusions import unmatched_warning
 from coord.revert.exporting import export_of
+from coord.store.engine.durability import replacing
 
 
 def export_readable(target: context.Target, path: str, file: str, excluded: Sequence[str]) -> None:
@@ -57,7 +57,8 @@ def export_readable(target: context.Target, path: str, file: str, excluded: Sequ
         _print(text)
         return
     try:
-        with terminating(), replacing(Path(file).resolve()) as opened:
+        # The file is private, because the znodes' ACLs do not protect it.
+        with terminating(), replacing(Path(file).resolve(), is_private=True) as opened:
             opened.write(text)
     except OSError as error:
         raise StorageError(f"{file}: {error.strerror}") from error

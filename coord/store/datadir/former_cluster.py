@@ -10,7 +10,7 @@ from typing import Final
 
 from coord.model.errors import StorageError
 from coord.raft.types import NodeId
-from coord.store.engine.durability import sync_all, sync_directory
+from coord.store.engine.durability import replacing, sync_directory
 
 FILE_NAME: Final = "former-cluster.json"
 
@@ -35,8 +35,7 @@ class FormerCluster:
     running. It then serves as a separate copy and takes over no clients."""
     seen_running: tuple[NodeId, ...] = ()
     """Peers that the restored server has seen running in a cluster other than the new one.
-    Those peers may hold newer data, even if they are now unreachable. Releases up to 0.6.0 ignore
-    this field."""
+    Those peers may hold newer data, even if they are now unreachable."""
 
 
 class _MalformedError(StorageError):
@@ -80,16 +79,12 @@ def pending(directory: Path) -> FormerCluster | None:
 def write(directory: Path, former: FormerCluster) -> None:
     """Save ``former`` atomically, or delete the file if it is obsolete. Raises StorageError."""
     path = directory / FILE_NAME
-    draft = path.with_suffix(".draft")
     try:
         if former.replaced and not former.peers:
             path.unlink(missing_ok=True)
+            sync_directory(directory)
         else:
-            with draft.open("w", encoding="utf-8") as file:
-                json.dump(asdict(former), file)
-                file.flush()
-                sync_all(file.fileno())
-            draft.replace(path)
-        sync_directory(directory)
+            with replacing(path) as file:
+                file.write(json.dumps(asdict(former)).encode())
     except OSError as error:
         raise StorageError(f"{path}: {error.strerror}") from error

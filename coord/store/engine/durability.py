@@ -1,4 +1,4 @@
-"""Syncs files and manages their caching and disk space, on both Linux and macOS."""
+"""Syncs and replaces files, and manages their caching and disk space on Linux and macOS."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ import os
 import signal
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
 _SYNC_FILE_RANGE_WRITE_AND_WAIT: Final = 2 | 4
@@ -49,6 +50,32 @@ def sync_directory(directory: Path) -> None:
         sync_all(fd)
     finally:
         os.close(fd)
+
+
+@contextmanager
+def replacing(path: Path, *, is_private: bool = False) -> Iterator[BinaryIO]:
+    """Yield a file that replaces ``path`` atomically and durably. Raises OSError.
+
+    The draft has the suffix ``.draft``, so that the next write removes one that a crash has left.
+    Use ``is_private`` in a directory that others share: the draft then has a random name, and only
+    the owner can read the file.
+    """
+    draft = path.parent / (
+        f".coord-tmp-{os.urandom(8).hex()}" if is_private else f"{path.stem}.draft"
+    )
+    mode = 0o600 if is_private else 0o666
+    try:
+        draft.unlink(missing_ok=True)
+        with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
+            yield file
+            file.flush()
+            sync_all(file.fileno())
+        draft.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            draft.unlink()
+        raise
+    sync_directory(path.parent)
 
 
 def sync_data(fd: int) -> None:

@@ -1,4 +1,4 @@
-"""The fallbacks for macOS, with its system calls simulated."""
+"""Atomic writes, and the fallbacks for macOS, with its system calls simulated."""
 
 from __future__ import annotations
 
@@ -46,3 +46,29 @@ def test_allocate_creates_a_file_without_holes_when_posix_fallocate_is_missing(t
         durability.allocate(file.fileno(), 1_500_000)
         stat = os.fstat(file.fileno())
     assert stat.st_size == 1_500_000 <= stat.st_blocks * 512
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_failed_replacement_keeps_the_file_and_leaves_no_draft(tmp_path, monkeypatch, is_private):
+    path = tmp_path / "a.json"
+    path.write_bytes(b"old")
+    monkeypatch.setattr(durability, "sync_all", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+
+    with (
+        pytest.raises(OSError, match="full"),
+        durability.replacing(path, is_private=is_private) as file,
+    ):
+        file.write(b"new")
+
+    assert [it.read_bytes() for it in tmp_path.iterdir()] == [b"old"]
+
+
+@pytest.mark.parametrize(("is_private", "names"), [(False, []), (True, ["a.draft"])])
+def test_a_leftover_draft_is_removed_unless_it_may_be_anothers(tmp_path, is_private, names):
+    (tmp_path / "a.draft").write_bytes(b"left over")
+
+    with durability.replacing(tmp_path / "a.json", is_private=is_private) as file:
+        file.write(b"new")
+
+    assert sorted(it.name for it in tmp_path.iterdir()) == [*names, "a.json"]
+    assert (tmp_path / "a.json").read_bytes() == b"new"
