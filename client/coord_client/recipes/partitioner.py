@@ -26,6 +26,7 @@ from coord.model.errors import (
     TooLargeError,
     TransactionError,
 )
+from coord.model.partitioners import MEMBERS, OWNERS, decode_names, encode_names
 from coord.model.paths import name_of
 from coord.model.recipe_steps import cause_of, checked_member_name
 from coord.model.recipes import MARKS
@@ -70,16 +71,8 @@ def checked_names(partitions: object) -> frozenset[str]:
     return frozenset(names)
 
 
-def _encoded(names: Iterable[str]) -> bytes:
-    return "\n".join(sorted(names)).encode()
-
-
 def _decoded(members: Mapping[str, bytes]) -> dict[str, frozenset[str]]:
-    # An empty list decodes to one partition named "", which nobody runs. Do not drop that name:
-    # older clients count it, and all members must compute the same assignment.
-    lists = {
-        data: frozenset(data.decode(errors="replace").split("\n")) for data in set(members.values())
-    }
+    lists = {data: frozenset(decode_names(data)) for data in set(members.values())}
     return {name: lists[data] for name, data in members.items()}
 
 
@@ -101,7 +94,7 @@ class _Members(Group):
     recreate that path without the data that identifies the recipe."""
 
     def __init__(self, directory: Directory) -> None:
-        super().__init__(directory.client, directory / "members", acl=directory.acl)
+        super().__init__(directory.client, directory / MEMBERS, acl=directory.acl)
         self._dir = directory
 
     async def _claim(self) -> None:
@@ -110,7 +103,7 @@ class _Members(Group):
     async def _create(self) -> None:
         """Create the ``members`` znode. Unlike a plain Group, do not use ``default_acl``."""
         with contextlib.suppress(NodeExistsError):
-            await self._dir.create("members", MARKS[Group.KIND])
+            await self._dir.create(MEMBERS, MARKS[Group.KIND])
 
 
 class Partitioner:
@@ -143,7 +136,7 @@ class Partitioner:
     ) -> None:
         """``identity`` must be unique among the members."""
         self._client = client
-        self._dir = Directory(client, path, self.KIND, acl, "owners")
+        self._dir = Directory(client, path, self.KIND, acl, OWNERS)
         self._identity = checked_member_name(identity)
         self._owned: dict[str, Partition] = {}
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -189,8 +182,8 @@ class Partitioner:
             check_loop(self._client.loop)
         names = checked_names(partitions)
         for name in names:
-            checked_path(self._dir / f"owners/{name}")
-        checked_data(_encoded(names))
+            checked_path(self._dir / f"{OWNERS}/{name}")
+        checked_data(encode_names(names))
         for name in self._partitions - names:
             self._offers.forget(name)
         self._partitions = names
@@ -284,7 +277,7 @@ class Partitioner:
     async def _take_part(self, work: Work) -> None:
         group, published = _Members(self._dir), self._listed()
         self._assigned, self._kept = set(), set()
-        member = await group.join(self._identity, _encoded(published), wait=True)
+        member = await group.join(self._identity, encode_names(published), wait=True)
         async with member, group.view(background=True) as view:
             await self._follow(member, published, view, work)
 
@@ -331,7 +324,7 @@ class Partitioner:
                 await self._progress.next()
             has_offers = bool(self._offers.names)
             try:
-                await member.update(_encoded(names))
+                await member.update(encode_names(names))
                 published, failures = names, 0
             except CoordError as error:
                 cause = cause_of(error) if isinstance(error, TransactionError) else error
@@ -352,7 +345,7 @@ class Partitioner:
         self._offers.end_all()
         # Even if the write is refused, update() remembers the list and uses it when rejoining.
         with contextlib.suppress(CoordError):
-            await member.update(_encoded(self._listed()))
+            await member.update(encode_names(self._listed()))
 
     async def _start_and_stop(self, tasks: asyncio.TaskGroup, work: Work) -> None:
         """Keep one task running for each partition of this member, even during an outage."""
@@ -487,10 +480,12 @@ class Partitioner:
     async def _create_owner(self, name: str) -> Partition:
         while True:
             with contextlib.suppress(NodeExistsError):
-                async with self._dir.ephemeral(f"owners/{name}", self._identity.encode()) as record:
+                async with self._dir.ephemeral(
+                    f"{OWNERS}/{name}", self._identity.encode()
+                ) as record:
                     await self._client.copies.wait_current()
                     return Partition(self._client, record)
-            await wait_gone(self._client, self._dir / f"owners/{name}")
+            await wait_gone(self._client, self._dir / f"{OWNERS}/{name}")
 
 
 def _is_cancelled() -> bool:

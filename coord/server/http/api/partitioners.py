@@ -1,14 +1,10 @@
-"""Endpoints that inspect partitioners.
-
-Each worker is a child of the partitioner's ``members``, and its value lists partition names, one to
-a line. Each owned partition is an ephemeral child of ``owners``, and its value names the worker. No
-other record of the partitions exists, so a partitioner without workers has none.
-"""
+"""Endpoints that inspect partitioners."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
+from coord.model.partitioners import MEMBERS, OWNERS, decode_names
 from coord.model.paths import join
 from coord.model.recipes import is_drain_marker
 from coord.model.steps import Steps
@@ -41,8 +37,8 @@ OWNER_BYTES_MAX: Final = 1_024
 
 def _describe(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     """Describe a partitioner. A large one is read in steps, and may span several revisions."""
-    workers, names, has_all_lists = yield from _workers(look, join(path, "members"))
-    directory = join(path, "owners")
+    workers, names, has_all_lists = yield from _workers(look, join(path, MEMBERS))
+    directory = join(path, OWNERS)
     held, has_all_owners = yield from _children(look, directory)
     owned = {}
     for at, name in enumerate(held, 1):
@@ -88,7 +84,7 @@ def _workers(look: Look, directory: str) -> Steps[tuple[list[dict[str, Any]], se
             continue
         workers.append({"name": member, "session": stat.ephemeral_owner, "since_ms": stat.ctime_ms})
         if data != previous:  # The workers of most partitioners have the same list.
-            previous, lines = data, data.decode(errors="replace").split("\n", NAMES_MAX)
+            previous, lines = data, decode_names(data, NAMES_MAX)
             added = set(lines).difference(names, [""])
             size = sum(map(len, added))
             if size > room or max(len(lines), len(names) + len(added)) > NAMES_MAX:
