@@ -120,8 +120,7 @@ def test_the_time_without_a_leader_ignores_other_work():
     [(START, ["lead"], "a leader"), ("a begin lead", [], "a leader"), (START, [], "any name")],
 )
 def test_work_under_several_names_is_not_called_a_leader(events, named, missing):
-    figures = exclusive.check(history_of(f"{events}, {END}", *named)).figures
-    assert exclusive.idle_label(figures).endswith(missing)
+    assert exclusive.idle_label(history_of(f"{events}, {END}", *named)).endswith(missing)
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from jepsen_lite import history_file
 from jepsen_lite.checkers import stale_writes
 from jepsen_lite.checkers.exclusive import conclusion, idle_label
-from jepsen_lite.run import Result
+from jepsen_lite.run import HISTORY, Result
 from jepsen_lite.verdict import Verdict
 from jepsen_lite.wording import counted
 
@@ -30,8 +31,9 @@ def lines(result: Result) -> list[str]:
             text.append(f"  inconclusive: {event if is_repeated else reason}")
     text += [f"  {note}" for note in judgement.notes if note not in first]
     if judgement.figures:
+        label = idle_label(history_file.read(result.directory / HISTORY))
         text.append(
-            f"{counted(result.figures['strikes'], 'fault')}; {idle_label(judgement.figures)}"
+            f"{counted(result.figures['strikes'], 'fault')}; {label}"
             f" {judgement.figures['longest_without_leader_s']:.1f} s"
         )
     if stalled_s := judgement.figures.get("stalled_s"):

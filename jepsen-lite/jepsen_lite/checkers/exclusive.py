@@ -6,7 +6,7 @@ adds the checks that need the whole history: that the work resumed, and that eno
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from difflib import SequenceMatcher
 from typing import Any, Final
 
@@ -57,14 +57,15 @@ def check(history: History) -> Judgement:
         "stalled_s": round(monitor.longest_stall()[0], 3),
         "longest_without_leader_s": round(_longest_idle_ns(ops, monitor.named) / NS_PER_S, 3),
     }
-    if not monitor.named and len({work.begin.key for work in monitor.works}) > 1:
-        judgement.figures["any_name_leads"] = 1
     return judgement
 
 
-def idle_label(figures: Mapping[str, float]) -> str:
+def idle_label(history: History) -> str:
     """What ``longest_without_leader_s`` measures. Work on a shard does not show a leader."""
-    missing = "work under any name" if figures.get("any_name_leads") else "a leader"
+    names = {op.key for op in history.ops if op.f == "begin" and op.is_ok}
+    missing = (
+        "work under any name" if len(names) > 1 and not history.meta.get("work") else "a leader"
+    )
     return f"longest time without {missing}"
 
 

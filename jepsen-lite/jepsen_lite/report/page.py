@@ -94,7 +94,7 @@ def _verdict(
     if app := next((j for j in result["judgements"] if j["checker"] == "exclusive"), None):
         meaning = escape(exclusive.conclusion(app))
         idle_s = app["figures"].get("longest_without_leader_s", stats.length_s)
-        gap = _duration(idle_s), exclusive.idle_label(app["figures"])
+        gap = _duration(idle_s), exclusive.idle_label(history)
     lead = _violation(explanation) if explanation else f"<p>{meaning}</p>"
     if outputs := result.get("figures", {}).get("outputs"):
         links = ", ".join(f'<a href="{quote(name)}">{escape(name)}</a>' for name in outputs)
