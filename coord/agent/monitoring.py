@@ -177,7 +177,7 @@ def _ask(path: Path, request: bytes) -> bytes:
             with connection.makefile("rb") as stream:
                 status = stream.read()
                 if request:
-                    # Older agents close the connection without reading requests.
+                    # The agent may have stopped or timed out since it sent its status.
                     with contextlib.suppress(ConnectionError):
                         connection.sendall(request)
                 return status

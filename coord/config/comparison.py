@@ -39,13 +39,12 @@ def security_settings(config: Config) -> dict[str, str]:
 
 
 def comparable(key: str, reported: str) -> str:
-    """Reduce a reported path or secret to SET or NOT_SET, and return other values unchanged.
+    """Return NOT_SET for an unset path or secret, and other values unchanged.
 
-    Older servers send the keytab's actual path, which may differ between hosts. Newer servers may
-    send a ``key`` that this release does not know.
+    A newer server may send a ``key`` that this release does not know.
     """
-    if key in OPTIONS and OPTIONS[key].is_private:
-        return NOT_SET if reported in ("", NOT_SET) else SET
+    if not reported and key in OPTIONS and OPTIONS[key].is_private:
+        return NOT_SET
     return reported
 
 

@@ -38,8 +38,7 @@ class ClusterSection:
 
 @dataclass(frozen=True, slots=True)
 class UpgradeSection:
-    """The upgrade settings. They have their own section, because older releases reject unknown
-    environment variables in the sections that they know."""
+    """The upgrade settings."""
 
     hold: bool
 
@@ -86,11 +85,7 @@ class AuthSection:
 @dataclass(frozen=True, slots=True)
 class LocalSection:
     """How the server recognizes a client on its own host. An empty ``socket`` disables the Unix
-    socket.
-
-    This is a separate section, because older releases reject unknown environment variables in the
-    sections that they know.
-    """
+    socket."""
 
     trust_loopback: bool
     socket: str

@@ -14,8 +14,7 @@ to an unencrypted binary protocol."""
 CERTIFICATE_REVOKED: Final = b"\x15\x03\x03\x00\x02\x02\x2c"
 """A certificate_revoked alert. OpenSSL cannot send one after the handshake, so the server sends it
 in plaintext after close_notify. Clients that do not look for it there ignore it (RFC 8446, section
-6.1). An ordinary error reply would not do: clients up to release 0.5.0 would take it for a protocol
-error or a successful connection."""
+6.1)."""
 TLS_NOT_ENABLED: Final = b"TLS is not enabled on this port\n"
 """The reply to TLS on a plaintext client or peer port."""
 

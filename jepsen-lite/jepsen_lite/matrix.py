@@ -95,7 +95,7 @@ class Ledger:
 
 
 def cell_of(row: dict[str, Any]) -> Cell:
-    row = {"observers": 0, **row}  # Older releases omit this field.
+    row = {"observers": 0, **row}  # A saved row may lack this field.
     return Cell(*(row[name] for name in Cell._fields))
 
 

@@ -144,7 +144,7 @@ async def test_preemption_waits_for_its_delay(join):
 
 @pytest.mark.slow
 async def test_a_plain_leader_election_client_takes_part_with_priority_100(join, coord_cluster):
-    """The client sees plain identities in the queue, as release 0.2.0 does."""
+    """The client sees plain identities in the queue."""
     leader, _ = await join("leader", priority=150), await join("low", priority=50)
     async with connect(coord_cluster.hosts) as client:
         plain = LeaderElection(client, "/vip", "plain")

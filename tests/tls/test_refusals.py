@@ -141,10 +141,10 @@ def test_the_command_suggested_for_a_certificate_without_a_user_works(server):
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_an_older_client_with_a_revoked_certificate_sees_only_a_closed_connection(
+async def test_a_plain_tls_client_with_a_revoked_certificate_sees_only_a_closed_connection(
     server, version
 ):
-    """Clients up to 0.5.0 would treat any data as a protocol error, and blame their addresses."""
+    """A client that does not look for the alert would treat any data as a protocol error."""
     place, hosts, _ = server
     context, (host, port) = tls_context(place / "revoked"), hosts.split(":")
     context.maximum_version = version

@@ -227,7 +227,7 @@ async def test_status_shows_who_uses_each_ca_without_a_warning(pki, old):
 
 
 def test_a_difference_in_external_cas_between_servers_is_a_note_and_not_a_warning(pki):
-    """Release 0.5.0 gave no warning, and the exit code of `coord doctor` must not change."""
+    """A note does not change the exit code of `coord doctor`."""
     root = Party("root")
     own = trusting(pki.server(1, days=99), pki.ca.certificate, root.certify(root))
     found = views(ServerTls(configured(own)), ServerTls(configured(pki.server(2, days=99), 2)))

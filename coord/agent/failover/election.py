@@ -19,7 +19,7 @@ SESSION_TIMEOUT_S: Final = SESSION_TIMEOUT_MS / 1_000
 EXPIRY_GRACE_S: Final = 2.0
 """The servers' minimum grace period before a timed-out session expires (``GRACE_MS``)."""
 PRIORITY: Final = 100
-"""The default priority. Candidates that publish none, as in coord 0.2.0, also have it."""
+"""The default priority. A candidate that has it publishes no priority."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

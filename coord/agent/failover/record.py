@@ -32,16 +32,13 @@ class Record:
     """The leader's identity. The default, ``HOST:PID``, is shortened to ``HOST``."""
     host: str
     instance: str
-    """A hash of the machine, its network namespace and ``Resource.key``.
-
-    Release 0.2.0 recognises its own record by this field alone. Recreating the namespace can change
-    the hash.
-    """
+    """A hash of the machine, its network namespace and ``Resource.key``. Recreating the namespace
+    can change the hash."""
     token: int = 0
     stop_failed: bool = False
     machine: str = ""
     """Like ``instance``, but without the namespace. It also omits the key if :meth:`local` got
-    ``any_resource``. Release 0.2.0 does not write this field."""
+    ``any_resource``. A stored record may lack this field."""
     revision: int = 0
     """The znode's mzxid. It is not part of the data."""
 

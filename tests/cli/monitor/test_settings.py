@@ -69,12 +69,8 @@ def test_an_unreported_setting_is_not_checked_and_not_counted_as_equal(older):
         assert equal.message == f"{len(EQUAL) - 1} settings are equal"
 
 
-def test_the_keytab_setting_is_comparable_across_releases():
-    """Older servers send its path, and older doctors expect empty text if there is none."""
-    new = _sent({"auth.keytab": "/a"})
-    old = {**new, "settings": new["settings"] | {"auth.keytab": "/b"}}
-
-    assert [it.message for it in _checked(new, old)] == [f"{len(EQUAL) - 1} settings are equal"]
+def test_an_unset_keytab_is_reported_as_empty_text():
+    """The doctor takes any other text to mean that Kerberos is on."""
     assert _sent({})["settings"]["auth.keytab"] == ""
 
 
