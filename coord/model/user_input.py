@@ -39,7 +39,7 @@ def decode_text(data: bytes, origin: str, *, errors: str = "strict") -> str:
     try:
         return data.decode(json.detect_encoding(data), errors).replace("\r\n", "\n")
     except UnicodeDecodeError as error:
-        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
         problem = f"{origin} is not valid {error.encoding.upper()} (line {line})"
         raise ConfigError(f"{problem}; save it as UTF-8") from None
 

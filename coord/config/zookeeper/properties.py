@@ -16,7 +16,8 @@ _BLANK: Final = " \t\f"
 _ENTRY: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*([=:]?)(.*)", re.DOTALL)
 _ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
-_NOT_UTF8: Final = "is not valid UTF-8; save a copy of the file as UTF-8"
+_AS_LATIN_1: Final = {0xDC00 + byte: byte for byte in range(0x80, 0x100)}
+"""Turns the escapes of bytes that are not UTF-8 into Latin-1, the encoding that Java assumes."""
 
 
 class Entry(NamedTuple):
@@ -43,16 +44,16 @@ class Properties:
 
     def load(self, data: bytes, origin: str) -> None:
         """Add a file's entries. As in Java, a key's last entry wins. Raises ConfigError."""
-        # Comments and unused values may have any encoding.
-        text = decode_text(data, origin, errors="replace")
+        text = decode_text(data, origin, errors="surrogateescape")
         if "\0" in text:
             raise ConfigError(f"{origin} is not a text file")
-        for number, line in _logical_lines(text):
+        for number, escaped in _logical_lines(text):
+            line = escaped.translate(_AS_LATIN_1)
+            if line != escaped and not escaped.encode(errors="ignore").isascii():
+                raise ConfigError(f"{origin}, line {number} mixes encodings; save it as UTF-8")
             match = _ENTRY.fullmatch(line)
             assert match is not None
             key, value = _unescaped(match[1]), _unescaped(match[3])
-            if "\ufffd" in key:
-                raise ConfigError(f"{origin}, line {number}: the key {_NOT_UTF8}")
             is_assignment = bool(match[2] and value.strip("="))
             lost = any(len(it) == 1 and it not in "\\tnrf:=#! " for it in _ESCAPE.findall(match[3]))
             self.entries[key] = Entry(key, value, f"{origin}, line {number}", is_assignment, lost)
@@ -66,8 +67,6 @@ class Properties:
             raise entry.error("runs into a password; check for a backslash at the end of the line")
         if "\0" in entry.value:
             raise entry.error("contains a null character")
-        if "\ufffd" in entry.value:
-            raise entry.error(_NOT_UTF8)
         return entry.value or default
 
     def number(self, key: str, default: int = 0) -> int:

@@ -93,15 +93,15 @@ def test_java_properties_syntax(text):
     assert list(translated(text)) == list(translated(ENSEMBLE))
 
 
-@pytest.mark.parametrize("line", ["dataDir=/srv/zürich", "\xa0clientPort=1"])
-def test_a_key_or_used_value_that_is_not_utf8_is_refused_with_its_line(line):
-    with pytest.raises(ConfigError, match=r"zoo\.cfg, line 7: .* is not valid UTF-8"):
-        run(f"{ENSEMBLE}{line}".encode("latin-1"))
-
-
-def test_a_value_that_is_not_carried_over_may_have_any_encoding():
-    text = f"{ENSEMBLE}ssl.keyStore.password=café"
+def test_a_latin_1_value_is_read_as_java_reads_it():
+    Path("zk").rename("zürich")
+    text = ENSEMBLE.replace("dataDir=zk", "dataDir=zürich")
     assert list(translated(text.encode("latin-1"))) == list(translated(text))
+
+
+def test_a_line_that_is_only_partly_utf8_is_refused():
+    with pytest.raises(ConfigError, match=r"zoo\.cfg, line 7 mixes encodings"):
+        run(f"{ENSEMBLE}dataDir=zürich".encode() + b"\xe9")
 
 
 @pytest.mark.parametrize(
