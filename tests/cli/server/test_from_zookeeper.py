@@ -93,6 +93,17 @@ def test_java_properties_syntax(text):
     assert list(translated(text)) == list(translated(ENSEMBLE))
 
 
+def test_a_latin_1_value_is_read_as_java_reads_it():
+    Path("zk").rename("zürich")
+    text = ENSEMBLE.replace("dataDir=zk", "dataDir=zürich")
+    assert list(translated(text.encode("latin-1"))) == list(translated(text))
+
+
+def test_a_line_that_is_only_partly_utf8_is_refused():
+    with pytest.raises(ConfigError, match=r"zoo\.cfg, line 7 mixes encodings"):
+        run(f"{ENSEMBLE}dataDir=zürich".encode() + b"\xe9")
+
+
 @pytest.mark.parametrize(
     ("line", "peer", "client", "advertised"),
     [
