@@ -1,21 +1,18 @@
 """Prints the Python API, the limits and the command lines of the importable coord as JSON.
 
-Runs as a script against any release, so it imports nothing from the tests and no internal module.
-With the paths of pinned ``surface.json.gz`` files it describes the Python names listed there,
-wherever they are defined now. Without any it finds the public names itself.
+Runs as a script against any release, so it imports nothing from the tests. With the path of a
+pinned ``surface.json.gz`` it describes the Python names listed there, wherever they are defined
+now. Without one it finds the public names itself.
 """
 
 from __future__ import annotations
 
 import argparse
-import ast
 import contextlib
 import enum
-import functools
 import gzip
 import importlib
 import inspect
-import itertools
 import json
 import pkgutil
 import re
@@ -28,45 +25,38 @@ import click
 
 REQUIRED = "(required)"
 AT_LEAST = "(at least)"
-PRIVATE = "(private)"
-IMPORTED = (
+MODULES = (
     "coord_client",
     "coord_client.caches",
     "coord_client.discovery",
     "coord_client.errors",
     "coord_client.recipes",
-    "coord_client.settings",
     "coord_client.sync",
+    "coord.model.acl",
     "coord.testing",
 )
-RETURNED = (
-    "coord_client.admin",
-    "coord_client.sync_caches",
-    "coord_client.sync_discovery",
-    "coord_client.sync_locks",
-    "coord_client.sync_recipes",
-    "coord_client.sync_scheduler",
-    "coord_client.sync_work",
-    "coord_client.values",
-)
-"""Modules with classes that programs receive but do not construct."""
-LIMIT = re.compile(
-    r"coord\.model\.\w+:(?!LEVEL_\d|REMEMBERED_MAX)"
-    r"(\w+_MAX|\w+_CEILING|RESULTS_AFTER_END_MS|FEATURE_LEVEL)"
-)
-"""Constants that a later release may raise. The bounds of a feature level never change, and the
-record of 0.1.0 has the exact value of ``REMEMBERED_MAX``."""
+"""The modules whose names the reference shows."""
+LIMITS = {
+    "account_changes": "GRANTS_MAX RECORDS_MAX ROLES_PER_USER_MAX TEXT_BYTES_MAX",
+    "features": "FEATURE_LEVEL",
+    "instances": "META_BYTES_MAX RECORD_BYTES_MAX TAGS_MAX WEIGHT_MAX",
+    "limits": """
+        ACL_BYTES_MAX ACL_ENTRIES_MAX CONNECTION_OUTBOX_BYTES_MAX DATA_BYTES_MAX
+        EPHEMERALS_LISTED_MAX HTTP_WATCHES_MAX MULTI_BYTES_CEILING PAGE_CHILDREN_MAX PATH_BYTES_MAX
+        REQUEST_BYTES_MAX RESULTS_AFTER_END_MS SESSION_TIMEOUT_MS_CEILING TAKEOVER_MS_MAX
+        TTL_MS_MAX TXN_BYTES_MAX TXN_OPERATIONS_MAX VALUE_BYTES_MAX WRITES_IN_FLIGHT_MAX
+    """,
+    "znode": "CHILDREN_CREATED_MAX",
+}
+"""The constants in ``coord.model`` behind the limits that users see and that are not the default of
+a setting. Their values are promised, and their names are not."""
 
 
 def _public_names():
-    model = pkgutil.iter_modules(importlib.import_module("coord.model").__path__, "coord.model.")
-    for name in (*IMPORTED, *RETURNED, *(each.name for each in model)):
+    for name in MODULES:
         module = importlib.import_module(name)
-        pattern = r"^(?:class|def|async def) ([A-Za-z]\w*)|^([A-Z]\w+)(?:: Final| = )"
-        defined = map("".join, re.findall(pattern, inspect.getsource(module), re.MULTILINE))
-        if name == "coord_client.errors":  # It defines nothing itself.
-            defined = (each for each in vars(module) if each.endswith("Error"))
-        yield from (f"{name}:{each}" for each in getattr(module, "__all__", defined))
+        public = (each for each in vars(module) if not each.startswith("_"))
+        yield from (f"{name}:{each}" for each in getattr(module, "__all__", public))
 
 
 def _literal(value):
@@ -91,9 +81,9 @@ def describe_function(function):
     return found
 
 
-def _members(kind, *, constructor):
+def _members(kind):
     special = {"__enter__", "__aenter__", "__iter__", "__aiter__", "__next__", "__anext__"}
-    if constructor and not issubclass(kind, enum.Enum):
+    if not issubclass(kind, enum.Enum):
         special |= {"__init__", "__new__"}
     for base in reversed(kind.__mro__):
         if not base.__module__.startswith("coord"):
@@ -106,28 +96,6 @@ def _members(kind, *, constructor):
                 yield name, _describe(getattr(kind, name))
 
 
-@functools.cache
-def private_members(kind):
-    """The methods and attributes of a class that ``:meta private:`` keeps out of the reference."""
-    try:
-        nodes = list(ast.walk(ast.parse(inspect.getsource(kind))))
-    except (OSError, TypeError):
-        return set()
-    docstrings = []
-    for function in (it for it in nodes if isinstance(it, ast.FunctionDef | ast.AsyncFunctionDef)):
-        docstrings.append((function.name, ast.get_docstring(function) or ""))
-        for statement, following in itertools.pairwise(function.body):
-            assigned = re.match(r"self\.(\w+)(?::| =)", ast.unparse(statement))
-            if assigned and isinstance(following, ast.Expr):
-                docstrings.append((assigned[1], ast.unparse(following)))
-    for definition in (it for it in nodes if isinstance(it, ast.ClassDef)):
-        for statement, following in itertools.pairwise(definition.body):
-            assigned = re.match(r"(\w+)(?::| =)", ast.unparse(statement))
-            if assigned and isinstance(following, ast.Expr):
-                docstrings.append((assigned[1], ast.unparse(following)))
-    return {name for name, text in docstrings if ":meta private:" in text}
-
-
 def _describe(value):
     if inspect.isfunction(inspect.unwrap(value)) or inspect.ismethod(value):
         return describe_function(value)
@@ -138,30 +106,22 @@ def _describe(value):
     return {}
 
 
-def _python(names, *, mark_private):
+def _python(names):
     found = {}
     for name in names:
         try:
             value = pkgutil.resolve_name(name)
         except (ImportError, AttributeError):
             continue  # The comparison reports the name as removed.
-        module = name.partition(":")[0]
         if not inspect.isclass(value):
-            # The values of limits have their own section.
-            is_limit = module == "coord.model.limits" or LIMIT.fullmatch(name)
-            found[name] = {} if is_limit else _describe(value)
+            found[name] = _describe(value)
             continue
         found[name] = {}
         if issubclass(value, BaseException):
             found[name]["bases"] = {base.__name__: True for base in value.__mro__[1:-3]}
         if issubclass(value, tuple):  # Programs unpack these, so a new field is a break.
             found[name]["fields"] = value._fields
-        members = _members(value, constructor=module not in RETURNED)
-        found |= {f"{name}.{member}": facts for member, facts in members}
-        if mark_private:
-            bases = (base for base in value.__mro__ if base.__module__.startswith("coord"))
-            for member in set().union(*map(private_members, bases)):
-                found.get(f"{name}.{member}", {})[PRIVATE] = True
+        found |= {f"{name}.{member}": facts for member, facts in _members(value)}
     return found
 
 
@@ -221,13 +181,16 @@ def _argparse(name, parser):
     return found
 
 
-def _main(*pinned):
-    surfaces = [json.loads(gzip.decompress(Path(path).read_bytes())) for path in pinned]
-    recorded = {name for surface in surfaces for name in surface["python"]}
-    names = sorted(name for name in recorded if "." not in name.partition(":")[2])
-    python = _python(names or _public_names(), mark_private=not names)
+def _main(pinned=None):
+    names = _public_names()
+    if pinned:
+        recorded = json.loads(gzip.decompress(Path(pinned).read_bytes()))["python"]
+        names = (name for name in recorded if "." not in name.partition(":")[2])
+    python = _python(names)
     limits = {
-        name: {AT_LEAST: pkgutil.resolve_name(name)} for name in python if LIMIT.fullmatch(name)
+        name: {AT_LEAST: pkgutil.resolve_name(f"coord.model.{module}:{name}")}
+        for module, constants in LIMITS.items()
+        for name in constants.split()
     }
     coord = _parser_of("coord", click.Command, "main")
     jepsen = _parser_of("jepsen_lite", argparse.ArgumentParser, "parse_known_args")

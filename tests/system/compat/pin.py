@@ -14,8 +14,9 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from tests.support.cluster.processes import free_port
 from tests.support.cluster.released_servers import LARGE_REQUESTS, Server
-from tests.support.cluster.releases import PINNED, ROOT, check_out, releases
+from tests.support.cluster.releases import PINNED, ROOT, check_out
 from tests.system.compat import (
     contents,
     contents_0_6,
@@ -82,6 +83,14 @@ def _archive(directory):
     return subprocess.check_output(["tar", "-c", "--sparse", *anonymous, "-C", directory, "."])
 
 
+def _record_history(source, directory):
+    """The history that jepsen-lite saves of a short run on a register."""
+    workload = ("--workload", "register", "--nodes", 1, "--time", 3, "--rate", 50, "--ok", 50)
+    place = ("--first-port", free_port(), "--out", "runs")
+    source.output("-m", "jepsen_lite", "run", *workload, *place, cwd=directory)
+    return next(directory.glob("runs/*/history.jsonl")).read_bytes()
+
+
 def _one_entry_per_line(sections):
     def block(entries):
         return "{\n" + ",\n".join(f"{json.dumps(key)}: {text}" for key, text in entries) + "\n}"
@@ -104,9 +113,8 @@ def _pin(commit, scratch):
     described = surface.describe(source, scratch)
     command = ["git", "-C", ROOT, "grep", "-h", "", commit, "--", "docs/reference/python*"]
     reference = subprocess.check_output(command, text=True)
-    earlier = {name for each in releases() for name in each.read("surface.json.gz")["python"]}
-    for section in ("python", "limits"):
-        described[section] = surface.promised(described[section], earlier, reference)
+    described["python"] = surface.promised(described["python"], reference)
+    _compress(target / "history.jsonl.gz", _record_history(source, scratch))
     script = "from coord.model.features import FEATURE_LEVEL; print(FEATURE_LEVEL)"
     (target / "feature-level").write_text(source.output("-c", script))
     _compress(target / "surface.json.gz", f"{_one_entry_per_line(described)}\n".encode())
@@ -127,6 +135,8 @@ def _main():
         parser.error(f"{options.commit} is not a commit of this repository")
     with tempfile.TemporaryDirectory() as scratch:
         shutil.copytree(_pin(found.stdout.strip(), Path(scratch)), PINNED / options.name)
+    for earlier in set(PINNED.glob("*/surface.json.gz")) - set(PINNED.glob(f"{options.name}/*")):
+        earlier.unlink()  # Only the interfaces of the last release are promised.
 
 
 if __name__ == "__main__":

@@ -13,7 +13,6 @@ from tests.support.cluster.processes import HOST, free_port
 from tests.support.cluster.released_servers import Server
 from tests.support.cluster.releases import COMPAT, CURRENT
 from tests.system.compat.compare import AT_LEAST, REQUIRED
-from tests.system.compat.introspect import PRIVATE
 
 JOB_VARIABLES = ("COORD_TOKEN", "COORD_ROLE", "COORD_PATH", "COORD_GUARD", "COORD_HOSTS")
 COMMAND_LINES = (
@@ -46,7 +45,6 @@ COMMAND_LINES = (
     "jepsen_lite check --format knossos --model register --min-ok 1 invalid.edn",
     "jepsen_lite check --format knossos --model register --min-ok 9 valid.edn",
     "jepsen_lite check --no-such-flag",
-    # Since 0.2.0.
     "coord role add --json app --write /cli",
     "coord user add --json ann --role app --no-password",
     "coord token create --json ann --ttl 30d --description deploy",
@@ -67,14 +65,12 @@ COMMAND_LINES = (
     "coord services --json",
     "coord mirror push --json certs/ann /mirror --once",
     "coord agent --config valid.edn --check",
-    # Since 0.3.0.
     "coord role add --json backups --backup",
     "coord certs revoke --json --client ann",
     "coord verify --json cli.export",
     "coord config from-keepalived --json keepalived.conf",
     "coord upgrade finalize --json --yes",
     "coord drop-history --json --all --yes",
-    # Since 0.4.0.
     "coord du --json /services",
     "coord find --json 192.0.2.1 /services --in values",
     "coord find absent /services",
@@ -84,7 +80,6 @@ COMMAND_LINES = (
     "coord compact --dir {data}",
     "coord config from-keepalived --strict keepalived.conf",
     "jepsen_lite check --format knossos --model register --min-ok 1 --json invalid.edn",
-    # Since 0.5.0.
     "coord status --json --wait 1s",
     "coord set /cli fourth",
     "coord get --json /cli --revision 999999999999999",
@@ -93,7 +88,6 @@ COMMAND_LINES = (
     "coord services drain --json web @192.0.2.1:80",
     "coord services undrain --json web @192.0.2.1:80",
     "jepsen_lite check --format knossos --model register --min-ok 1 --initial 0 valid.edn",
-    # Since 0.6.0.
     "coord cp --json /cli /copied --yes",
     "coord acl set --json /copied world:anyone:crwa --recursive --yes",
     "coord export --json /cli --readable cli.json",
@@ -103,19 +97,16 @@ COMMAND_LINES = (
     "coord restore --json backup.snapshot --dir imported --replace --isolated",
     "coord set-aside --json --dir imported",
     "coord set-aside --dir {data}",
-    # Since 0.7.0.
     "coord load --json /loaded cli.json --from-path /cli --check",
     "coord load --json /loaded cli.json --from-path /cli --delete --yes",
     "coord revert --json /cli --from backup.snapshot --hide-values --dry-run",
-    # Since 0.8.0.
     "coord role add --json fencers --write-acl /cli",
     "coord docs --json",
     "coord docs no-such-page",
-    # Since 0.10.0.
     "jepsen_lite check --format knossos --model cas-register --min-ok 1 --search-limit 9 valid.edn",
     "jepsen_lite check --format knossos --model cas-register --min-ok 1 --search-limit 0 valid.edn",
 )
-"""Run in this order. Later releases may append lines, but must not change these."""
+"""Run in this order. Append lines for what a release adds."""
 OWN_PROCESS = ("lock", "elect", "serve")
 """Commands that start a job or configure the whole process."""
 ENUMERATED_LABELS = ("queue", "check", "certificate", "listener", "limit")
@@ -157,30 +148,30 @@ def describe(source, scratch, *pinned):
     }
 
 
-def promised(found, earlier, reference):
-    """The Python names in ``found`` that a new release promises.
+def promised(found, reference):
+    """The Python names in ``found`` that the text of the ``reference`` shows.
 
-    A name in ``coord.model`` counts only if an ``earlier`` release promised it, or the text of the
-    ``reference`` documents it. The same holds for the functions and classes of the modules behind
-    the blocking client. Classes that a program receives are not constructed, and members that are
-    marked as private are not used.
+    The reference lists a name of the client once, even if several modules export it. A member
+    counts if its class's entry shows it. A constructor counts unless the class is listed with
+    ``()``, as one that programs only receive.
     """
-    listed = " ".join(re.findall(r"<!-- generated: python (.*) -->", reference))
-    documented = tuple(f"{it.removesuffix('()')}." for it in listed.split())
-    returned = {name.partition(":")[2] for name in found if name.startswith("coord_client.sync_")}
-    constructors = {f"coord_client.sync:{name}.__init__" for name in returned}
-    constructors |= {
-        f"coord_client{module}:{name}.__init__"
-        for name in re.findall(r"coord_client\.(\w+)\(\)", listed)
-        for module in ("", ".caches", ".discovery", ".recipes")
-    }
+    listed = " ".join(re.findall(r"<!-- generated: python (.*) -->", reference)).split()
+    listed = {re.sub(r"^coord_client\S*\.", "coord_client.", each) for each in listed}
+    entries = dict(re.findall(r"(?ms)^### class (\w+)$(.*?)(?=^### |^<!-- end)", reference))
 
-    def is_promised(name):
-        if name.startswith(("coord.model.", "coord_client.sync_")):
-            return name in earlier or f"{name.replace(':', '.')}.".startswith(documented)
-        return name not in constructors and PRIVATE not in (found[name] or ())
+    def is_shown(name):
+        module, _, qualified = name.partition(":")
+        owner, _, member = qualified.partition(".")
+        entry = f"{'coord_client' if module.startswith('coord_client') else module}.{owner}"
+        if member in ("__init__", "__new__"):
+            return entry in listed
+        if not {entry, f"{entry}()"} & listed:
+            return False
+        if not member or member.startswith("__"):
+            return True
+        return bool(re.search(rf"(?m)(^#### \w+\.|^- `|\[`){member}(`|$)", entries[owner]))
 
-    return {name: facts for name, facts in found.items() if is_promised(name)}
+    return {name: facts for name, facts in found.items() if is_shown(name)}
 
 
 def _labels(metrics):
