@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import requests
 
+from coord.store.log.raft_log import RaftLog
+from coord.store.log.redo_environment import open_log
 from coord_client import connect, digest_id
 from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 
 SUPERUSER = ("super", "compat")
 LARGE_REQUESTS = {"COORD_ZOOKEEPER_REQUEST_BYTES_MAX": "32MiB"}
-"""The setting that permits values of more than 1 MiB. Release 0.1.0 does not have it."""
+"""The setting that permits values of more than 1 MiB."""
 HOLD = {"COORD_UPGRADE_HOLD": "true"}
-"""Releases without the setting ignore this variable, so it can stay during a downgrade."""
 
 
 class Server(ServedNode):
@@ -42,6 +45,24 @@ class Server(ServedNode):
     def serve(self, source, members=()):
         self.launch(source, members)
         self.wait_ready()
+
+    def reboot(self):
+        """Kill the server, and record another boot id as that of its last run."""
+        self.kill()
+        self._change_shutdown_marker(boot_id="an earlier boot")
+
+    def unpack_in_place(self, release, name):
+        """Unpack a recorded data directory as if the release had left it here. The server then
+        opens the tree's file, whereas it rebuilds the tree of a copy from snapshot and log."""
+        release.unpack(name, self.directory)
+        (tree,) = self.directory.glob("tree-*/data.mdb")
+        file = tree.stat()
+        self._change_shutdown_marker(device=file.st_dev, inode=file.st_ino)
+
+    def _change_shutdown_marker(self, **fields):
+        with contextlib.closing(open_log(self.directory / "log", map_bytes=1 << 32)) as env:
+            log = RaftLog(env)
+            log.write_shutdown_marker(log.shutdown_marker._replace(**fields))
 
     @property
     def command_environment(self):

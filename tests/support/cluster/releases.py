@@ -1,4 +1,4 @@
-"""The pinned releases: their recorded files, and their source code from git history."""
+"""The recorded files of the pinned releases, and the last one's source code from git history."""
 
 from __future__ import annotations
 
@@ -118,16 +118,20 @@ def releases():
     return sorted(found, key=lambda each: [int(part) for part in each.name.split(".")])
 
 
+LAST_RELEASE = releases()[-1]
+ALL = tuple(each.name for each in releases())
+OLDEST, NEWEST = ALL[0], ALL[-1]
 _sources = {}
 
 
-def source_of(name, tmp_path_factory):
-    """The code of a release, extracted once. A missing commit is treated like a missing tool."""
-    commit = Release(PINNED / name).commit
+def last_source(tmp_path_factory):
+    """The code of the last release, extracted once. A missing commit is treated like a missing
+    tool."""
+    commit = LAST_RELEASE.commit
     try:
-        if name not in _sources:
-            _sources[name] = check_out(commit, tmp_path_factory.mktemp("release"))
-        return _sources[name]
+        if commit not in _sources:
+            _sources[commit] = check_out(commit, tmp_path_factory.mktemp("release"))
+        return _sources[commit]
     except MissingCommitError:
         reason = f"needs commit {commit[:7]}: use a git clone; git fetch --unshallow"
     if {"all", "git"} & set(os.environ.get("COORD_REQUIRE", "").replace(" ", "").split(",")):
@@ -135,16 +139,9 @@ def source_of(name, tmp_path_factory):
     pytest.skip(reason)
 
 
-ALL = tuple(each.name for each in releases())
-OLDEST, NEWEST = ALL[0], ALL[-1]
-
-
 def parameter(release, *values, is_sampled=True):
-    """A value for the ``release`` fixture, and for further arguments. One worker runs a release's
-    tests, so that its source is extracted and compiled to bytecode once."""
-    marks = [pytest.mark.xdist_group(f"compat-{release.name}")]
-    if not is_sampled:
-        marks.append(pytest.mark.exhaustive)
+    """A value for the argument ``release``, and for further arguments."""
+    marks = [] if is_sampled else [pytest.mark.exhaustive]
     return pytest.param(release, *values, id="-".join([release.name, *values]), marks=marks)
 
 
@@ -154,13 +151,12 @@ def for_releases(condition, sample=ALL):
     chosen = [each for each in releases() if condition(each)]
     assert any(each.name in sample for each in chosen)
     parameters = [parameter(each, is_sampled=each.name in sample) for each in chosen]
-    return pytest.mark.parametrize("release", parameters, indirect=True)
+    return pytest.mark.parametrize("release", parameters)
 
 
-def for_upgrades(condition=lambda _release: True):
-    """Like ``for_releases``, with the oldest and the newest of them as the sample."""
-    names = [each.name for each in releases() if condition(each)]
-    return for_releases(condition, sample=(names[0], names[-1]))
+def for_releases_with(file, sample=ALL):
+    """Like ``for_releases``, for the releases that have recorded ``file``."""
+    return for_releases(lambda release: (release.directory / file).exists(), sample)
 
 
 def for_cases(argument, samples):
@@ -172,4 +168,4 @@ def for_cases(argument, samples):
         for each in releases()
         for case, names in samples.items()
     ]
-    return pytest.mark.parametrize(("release", argument), parameters, indirect=["release"])
+    return pytest.mark.parametrize(("release", argument), parameters)

@@ -1,10 +1,10 @@
-"""Runs each test once for every pinned release."""
+"""Fixtures for the tests of released data and of the last release's code."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster.releases import parameter, releases, source_of
+from tests.support.cluster.releases import last_source
 
 pytest.register_assert_rewrite(
     "tests.system.compat.contents",
@@ -21,13 +21,7 @@ def _patient_wire(monkeypatch):
     monkeypatch.setattr("tests.support.zookeeper.wire.PATIENCE_S", 120.0)
 
 
-@pytest.fixture(params=[parameter(each) for each in releases()])
-def release(request):
-    """The recorded files of a release."""
-    return request.param
-
-
 @pytest.fixture
-def released_source(release, tmp_path_factory):
-    """The code of the release."""
-    return source_of(release.name, tmp_path_factory)
+def released_source(tmp_path_factory):
+    """The code of the last release."""
+    return last_source(tmp_path_factory)

@@ -1,4 +1,4 @@
-"""Agent files and templates written against a release have the same effect with today's agent."""
+"""Agent files and templates have the same effect with the last release's agent and today's."""
 
 from __future__ import annotations
 
@@ -16,48 +16,31 @@ import pytest
 from coord_client import Scheduler, ServiceView, connect
 from tests.support.cluster.processes import HOST
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import (
-    COMPAT,
-    CURRENT,
-    NEWEST,
-    for_releases,
-    for_upgrades,
-)
+from tests.support.cluster.releases import COMPAT, CURRENT
 from tests.support.polling import until
+from tests.support.sampling import sampled
 from tests.system.compat.compare import assert_compatible
 
 pytestmark = pytest.mark.integration
-FILES = {
-    "0.2.0": "agent_files",
-    "0.3.0": "agent_files_0_3",
-    "0.4.0": "agent_files_0_4",
-    "0.5.0": "agent_files_0_5",
-    "0.6.0": "agent_files_0_5",  # It added no key, function or variable.
-    "0.7.0": "agent_files_0_5",
-    "0.8.0": "agent_files_0_5",
-    "0.9.0": "agent_files_0_5",
-    "0.10.0": "agent_files_0_5",
-}
+FILES = sorted(folder.name for folder in COMPAT.glob("agent_files*"))
+"""They were written against various releases, and all follow the manual of the last one."""
 INSTANCES = {
     "a": {"address": "192.0.2.1", "weight": 3, "tags": ["blue", "large"], "meta": {"zone": "a"}},
     "b": {"address": "192.0.2.2", "backup": True},
     "c": {"address": "192.0.2.3", "draining": True, "tags": ["blue"]},
     "d": {"address": "2001:db8::1", "healthy": False},
 }
-CORRECTED = ("hard-stop-after ", "proxy_set_header Host ")
-"""Lines whose released values were wrong. They cut idle TCP connections after a reload, and passed
-on another host than the one that Nginx had matched."""
 EVENTS = Counter(started=1, registered=1, healthy=1, reloaded=1, elected=1, run_succeeded=1)
 """With one ``rendered`` for each file, these show that every task has done its work."""
 
 
 @pytest.fixture
-def files(release, tmp_path):
+def files(request, tmp_path):
     """A directory with the agent's files."""
-    return shutil.copytree(COMPAT / FILES[release.name], tmp_path / "agent")
+    return shutil.copytree(COMPAT / request.param, tmp_path / "agent")
 
 
-@for_releases(lambda release: release.name != "0.1.0", sample=["0.2.0", "0.3.0", "0.4.0", NEWEST])
+@pytest.mark.parametrize("files", FILES, indirect=True)
 def test_every_key_is_accepted(released_source, files):
     """The released and the current agent find the same tasks in a file that uses every key."""
     (files / "credentials").write_text("digest:agent:secret\n")
@@ -69,7 +52,7 @@ def test_every_key_is_accepted(released_source, files):
     assert_compatible(released, json.loads(CURRENT.output(*check)))
 
 
-@for_upgrades(lambda release: release.name != "0.1.0")
+@pytest.mark.parametrize("files", sampled(FILES, [FILES[0], FILES[-1]]), indirect=True)
 async def test_current_agent_replaces_the_released_one(released_source, files, tmp_path):
     """Events, job variables and rendered lines are kept, and the cron history continues."""
     with Server(tmp_path / "data") as server:
@@ -144,4 +127,4 @@ async def _read_events(output, awaited):
 def _lines(file):
     """A shipped template may gain lines and change its comments."""
     lines = (line.partition("#")[0].strip(" ,") for line in file.read_text().splitlines())
-    return {line: True for line in lines if not line.startswith(CORRECTED)}
+    return dict.fromkeys(lines, True)

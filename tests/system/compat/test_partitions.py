@@ -9,7 +9,7 @@ import pytest
 
 from coord_client import Partitioner, connect
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import CURRENT, NEWEST, for_releases
+from tests.support.cluster.releases import CURRENT
 
 pytestmark = pytest.mark.integration
 FEEDS = "abcdef"
@@ -32,7 +32,6 @@ asyncio.run(main())
 """
 
 
-@for_releases(lambda release: release.name != "0.1.0", sample=[NEWEST])
 async def test_released_member_takes_partitions_back_from_a_member_whose_work_fails(
     released_source, tmp_path
 ):

@@ -9,7 +9,6 @@ import pytest
 
 from coord_client import LeaderElection, WorkQueue, connect
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import NEWEST, for_releases
 
 pytestmark = pytest.mark.integration
 CONSUMER = """
@@ -24,7 +23,6 @@ with sync.connect(sys.argv[1], session_timeout_s=60) as client:
 """
 
 
-@for_releases(lambda release: release.name != "0.1.0", sample=[NEWEST])
 async def test_released_consumer_takes_batches_from_a_released_server(released_source, tmp_path):
     expected = []
     with Server(tmp_path / "data") as server:

@@ -9,10 +9,12 @@ import pytest
 
 from coord.cli.common.progress import Progress
 from coord.cli.data.revert.files import read_subtree
+from tests.support.cluster.releases import for_releases_with
 
 pytestmark = pytest.mark.slow
 
 
+@for_releases_with("backup.gz")
 def test_persistent_znodes_are_read_with_the_values_and_acls_of_the_release(release):
     expected = release.read("backup.json.gz")
     for file in (release.directory / "backup.gz", *release.directory.glob("export.gz")):

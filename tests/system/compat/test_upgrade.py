@@ -1,4 +1,4 @@
-"""Released and current clients and servers work together."""
+"""The clients and servers of the last release work together with the current ones."""
 
 from __future__ import annotations
 
@@ -13,15 +13,8 @@ from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
 from tests.support.cluster.commands import coord_output
 from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
-from tests.support.cluster.releases import (
-    ALL,
-    COMPAT,
-    CURRENT,
-    NEWEST,
-    OLDEST,
-    for_cases,
-    for_upgrades,
-)
+from tests.support.cluster.releases import COMPAT, CURRENT, LAST_RELEASE
+from tests.support.sampling import sampled
 from tests.system.compat import contents, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
@@ -29,29 +22,8 @@ pytestmark = pytest.mark.integration
 LONG_NAME = "/" + "n" * 1_000
 LONG_SESSIONS = {"COORD_SESSIONS_TIMEOUT_MS_MAX": "400000"}
 """Some sessions have no client between the steps, and must last as long as the test."""
-PROGRAMS = {
-    "0.1.0": ["program"],
-    "0.2.0": ["program", "program_0_2"],
-    "0.3.0": ["program_0_3"],
-    "0.4.0": ["program_0_4"],
-    "0.5.0": ["program_0_5"],
-    "0.6.0": ["program_0_6"],
-    "0.7.0": ["program_0_6"],  # It added nothing to the client's interface.
-    "0.8.0": ["program_0_8"],
-    "0.9.0": ["program_0_8"],
-    "0.10.0": ["program_0_10"],
-}
-RELEASE_OF = {program: name for name in ALL for program in PROGRAMS[name]}
-"""The newest release that runs each program."""
-
-
-@contextlib.asynccontextmanager
-async def running_programs(release, source, hosts):
-    """Run the programs written against ``release`` with the client of ``source``."""
-    async with contextlib.AsyncExitStack() as stack:
-        for name in PROGRAMS[release.name]:
-            await stack.enter_async_context(_running_program(name, source, hosts))
-        yield
+PROGRAMS = sorted(file.stem for file in COMPAT.glob("program*.py"))
+"""They were written against various releases, and all follow the manual of the last one."""
 
 
 @contextlib.asynccontextmanager
@@ -91,32 +63,45 @@ async def _take_lock(process):
     assert await process.stdout.readline() == b"done\n"
 
 
-@for_cases(
-    "released",
-    {"client": [OLDEST, NEWEST], "server": [OLDEST, NEWEST], "program only": RELEASE_OF.values()},
-)
-async def test_released_program_runs(release, released_source, released, tmp_path):
-    """Programs written against a release run whether the client or the server is upgraded first."""
-    client = released_source if released == "client" else CURRENT
-    with Server(tmp_path / "data") as server:
-        server.serve(released_source if released == "server" else CURRENT)
-        async with running_programs(release, client, server.client):
-            example = released_source.root / "examples" / "blocking.py"
-            assert client.output(example, server.client).startswith("run 1,")
+async def _run_program(name, client, server_source, directory):
+    with Server(directory / "data") as server:
+        server.serve(server_source)
+        async with _running_program(name, client, server.client):
+            pass
 
 
-@for_upgrades()
+@pytest.mark.parametrize("name", PROGRAMS)
+async def test_program_runs_on_the_current_code(name, tmp_path):
+    await _run_program(name, CURRENT, CURRENT, tmp_path)
+
+
+@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_10", "program_0_11"]))
+@pytest.mark.parametrize("released", ["client", "server"])
+async def test_program_runs_whether_the_client_or_the_server_is_upgraded_first(
+    released_source, released, name, tmp_path
+):
+    sources = (released_source, CURRENT) if released == "client" else (CURRENT, released_source)
+    await _run_program(name, *sources, tmp_path)
+
+
+def test_released_example_runs(released_source, coord_cluster):
+    example = released_source.root / "examples" / "blocking.py"
+    assert CURRENT.output(example, coord_cluster.hosts).startswith("run 1,")
+
+
 @pytest.mark.timeout(400)
-async def test_rolling_upgrade(release, released_source, tmp_path):
-    """Under load, replicas stay equal and sessions stay open under leaders of either version.
+async def test_rolling_upgrade_and_the_way_back_keep_sessions_and_locks(released_source, tmp_path):
+    """Under load, replicas stay equal under leaders of either version. A client of each version
+    holds a lock throughout, and the lock of an HTTP session keeps its token.
 
     One server holds back the feature level, so all servers can be downgraded after the first
     upgrade. After the second upgrade is finalized, a downgrade is refused unless the release has
     the current level.
     """
-    has_level_2, level_rises = release.feature_level >= 2, release.feature_level < FEATURE_LEVEL
+    level = LAST_RELEASE.feature_level
+    level_rises = level < FEATURE_LEVEL
     with contextlib.ExitStack() as stack:
-        settings = LARGE_REQUESTS | LONG_SESSIONS if has_level_2 else {}
+        settings = LARGE_REQUESTS | LONG_SESSIONS
         servers = [
             stack.enter_context(Server(tmp_path / f"data-{n}", n, settings)) for n in (1, 2, 3)
         ]
@@ -127,17 +112,15 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
         for server in servers:
             server.wait_ready()
         writers = {"/before": await contents.fill(first, "/before")}
-        level_2 = {"/before": await contents_level_2.fill(first, "/before")} if has_level_2 else {}
-        level_3 = {}
-        if release.feature_level >= 3:
-            level_3["/before"] = await contents_level_3.fill(first, "/before", released_source)
-        sessions = contents.open_sessions(first, "/before", 400_000 if has_level_2 else 60_000)
+        level_2 = {"/before": await contents_level_2.fill(first, "/before")}
+        level_3 = await contents_level_3.fill(first, "/before", released_source)
+        sessions = contents.open_sessions(first, "/before", 400_000)
         steps = _upgrade_and_downgrade(first, second, third, released_source)
         hosts = ",".join(each.client for each in servers)
-        lock_users = (released_source, CURRENT) if has_level_2 else ()  # 0.1.0 cannot inherit.
         async with (
-            running_programs(release, released_source, hosts),
-            _load(hosts, lock_users) as pause,
+            _running_program("program_0_10", released_source, hosts),
+            _running_program("program_0_11", CURRENT, hosts),
+            _load(hosts, (released_source, CURRENT)) as pause,
         ):
             for number, (server, end, version, leader, entry) in enumerate(steps):
                 async with pause:
@@ -154,9 +137,8 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
                     root = f"/step-{number}"
                     await _make_leader(leader)
                     await contents.fill(entry, root, batches=1)
-                    if has_level_2:
-                        level_2[root] = await contents_level_2.fill(entry, root)
-                await _assert_level_is_kept(first, release.feature_level)
+                    level_2[root] = await contents_level_2.fill(entry, root)
+                await _assert_level_is_kept(first, level)
                 async with pause:
                     await _assert_equal_digests(servers)
             for root in level_2:
@@ -166,7 +148,7 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
                     await _assert_not_finalized(first)
                 await asyncio.to_thread(server.stop)
                 await asyncio.to_thread(server.serve, CURRENT, servers)
-            await _finalize(second, release.feature_level)
+            await _finalize(second, level)
             await _assert_current_level_works(servers)
             async with pause:
                 await _assert_equal_digests(servers)
@@ -175,9 +157,8 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
             await _assert_no_downgrade(third, released_source, servers)
         for root, recorded in level_2.items():
             await contents_level_2.check(third, root, recorded)
-        for root, recorded in level_3.items():
-            await contents_level_3.check(third, root, recorded)
-            await contents_level_3.check_waiter(third, root)
+        await contents_level_3.check(third, "/before", level_3)
+        await contents_level_3.check_waiter(third, "/before")
 
 
 def _upgrade_and_downgrade(first, second, third, released_source):
@@ -232,24 +213,7 @@ async def _load(hosts, sources):
 
 async def _assert_level_is_kept(server, level):
     async with server.superuser() as client:
-        status = await client.admin.status()
-        assert status["feature_level"] == level
-        if not status.get("pending_upgrade"):
-            return  # This server knows no later level.
-        if level >= 6:
-            return  # Level 7 adds no request; see ``lock_user.py``.
-        with pytest.raises(errors.UnimplementedError, match=r"level 6.*coord upgrade finalize"):
-            await client.admin.add_role("fencers", {"/": "write-acl"})
-        if level >= 3:
-            return  # Levels 4 and 5 add no request; see test_counters.py.
-        with pytest.raises(errors.UnimplementedError, match=r"level 3.*coord upgrade finalize"):
-            await client.admin.drop_history()
-        if level >= 2:
-            return
-        with pytest.raises(errors.UnimplementedError, match=r"need feature level 2.*upgrade"):
-            await client.admin.add_role("readers")
-        with pytest.raises(errors.BadArgumentsError, match=r"feature level 2.*upgrade"):
-            await client.set(LONG_NAME, b"")
+        assert (await client.admin.status())["feature_level"] == level
 
 
 async def _assert_not_finalized(server):
