@@ -1,4 +1,4 @@
-"""The recorded files of the pinned releases, and the last one's source code from git history."""
+"""The pinned releases: their recorded files, and their source code from git history."""
 
 from __future__ import annotations
 
@@ -124,14 +124,13 @@ OLDEST, NEWEST = ALL[0], ALL[-1]
 _sources = {}
 
 
-def last_source(tmp_path_factory):
-    """The code of the last release, extracted once. A missing commit is treated like a missing
-    tool."""
-    commit = LAST_RELEASE.commit
+def source_of(name, tmp_path_factory):
+    """The code of a release, extracted once. A missing commit is treated like a missing tool."""
+    commit = Release(PINNED / name).commit
     try:
-        if commit not in _sources:
-            _sources[commit] = check_out(commit, tmp_path_factory.mktemp("release"))
-        return _sources[commit]
+        if name not in _sources:
+            _sources[name] = check_out(commit, tmp_path_factory.mktemp("release"))
+        return _sources[name]
     except MissingCommitError:
         reason = f"needs commit {commit[:7]}: use a git clone; git fetch --unshallow"
     if {"all", "git"} & set(os.environ.get("COORD_REQUIRE", "").replace(" ", "").split(",")):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster.releases import last_source
+from tests.support.cluster.releases import NEWEST, source_of
 
 pytest.register_assert_rewrite(
     "tests.system.compat.contents",
@@ -24,4 +24,4 @@ def _patient_wire(monkeypatch):
 @pytest.fixture
 def released_source(tmp_path_factory):
     """The code of the last release."""
-    return last_source(tmp_path_factory)
+    return source_of(NEWEST, tmp_path_factory)

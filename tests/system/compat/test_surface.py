@@ -15,7 +15,7 @@ EQUIVALENT = (
     # The reference of 0.11.0 shows both arguments as keywords only.
     r"coord_client\S*\.wait_lost (margin_s|timeout_s) position: removed",
 )
-"""Changed declarations that keep or correct the result of every documented call. Give the reason."""
+"""Changed declarations that keep or correct the result of every documented call, and why."""
 RELEASED = LAST_RELEASE.read("surface.json.gz")
 
 
