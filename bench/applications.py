@@ -1,9 +1,9 @@
 """The loads of ``bench.release`` and ``bench.slow_commits``, and the process that runs one.
 
 The process imports the client of the release that is measured, so this file may use only the
-public interface of 0.7.0, and nothing else from this checkout. Its arguments are the name of a
-load, a server, a new znode to work under and, for TLS, a directory of certificates. It warms up,
-and then runs one round for each line of its input. It prints one line of JSON after each.
+public interface of the last release, and nothing else from this checkout. Its arguments are the
+name of a load, a server, a new znode to work under and, for TLS, a directory of certificates. It
+warms up, and then runs one round for each line of its input. It prints one line of JSON after each.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Each side uses its own client and servers. The exit code is 1 if a load of the c
 or is clearly slower, or if the run is incomplete. Loads with delayed links need root.
 
     python -m bench.release                   the working tree against the newest release
-    python -m bench.release --baseline 0.7.0 --candidate HEAD --load tasks tasks-regions
+    python -m bench.release --baseline 0.11.0 --candidate HEAD --load tasks tasks-regions
 
 The method is described in docs/internals/benchmark.md.
 """
