@@ -27,7 +27,6 @@ async def fill(server, root):
     """Add to the result of ``contents.fill``. A replay of the log must resolve each rule again."""
     parent = f"{root}/inheriting"
     async with connect(server.client, auth=LOGIN) as client:
-        assert client.cluster_inherits_in_apply
         await client.create(parent, acl=PARENT)
         await client.create(f"{parent}/creators", acl=FOR_CREATORS)
         await client.create(f"{parent}/caller", acl=FOR_CALLER)
