@@ -124,6 +124,15 @@ def configure(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     return context
 
 
+def read_utf8(path: Path) -> bytes:
+    """Read a file for OpenSSL, which rejects UTF-16 without naming it. Raises ConfigError."""
+    data = read_file(path)
+    if not (encoding := json.detect_encoding(data)).startswith("utf-8"):
+        text = f"{path} is encoded as {encoding.upper()}; save it as UTF-8"
+        raise ConfigError(text).because(Cause.UNSUITABLE)
+    return data
+
+
 def _load_identity(context: ssl.SSLContext, cert: Path, key: Path) -> None:
     def refuse_password() -> NoReturn:
         # Without a callback, OpenSSL would wait for a password on the terminal.
@@ -135,9 +144,7 @@ def _load_identity(context: ssl.SSLContext, cert: Path, key: Path) -> None:
     if "PRIVATE KEY-----" not in decode_text(data, os.fspath(key), errors="replace"):
         raise _lacking(key, data, "private key")
     for path in (cert, key):  # OpenSSL reads these two files itself.
-        if not (encoding := json.detect_encoding(read_file(path))).startswith("utf-8"):
-            text = f"{path} is encoded as {encoding.upper()}; save it as UTF-8"
-            raise ConfigError(text).because(Cause.UNSUITABLE)
+        read_utf8(path)
     try:
         context.load_cert_chain(cert, key, refuse_password)
     except OSError as error:

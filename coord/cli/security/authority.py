@@ -27,6 +27,7 @@ from coord.tls.files import (
     is_present,
     read_certificates,
     read_file,
+    read_utf8,
 )
 from coord_client.files import replace_file
 
@@ -371,7 +372,7 @@ def _load(cert: Path, key_file: Path) -> Identity:
     """Load the key, and the certificate in ``cert`` that matches it."""
     found = certificates.load_certificates(cert)
     try:
-        key = load_pem_private_key(read_file(key_file), password=None)
+        key = load_pem_private_key(read_utf8(key_file), password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise ConfigError(f"{key_file} is not an unencrypted PEM private key") from error
     if not isinstance(key, authority.Key):

@@ -107,6 +107,13 @@ def test_a_ca_without_its_key_is_never_replaced(certs, tmp_path):
     assert (tmp_path / "ca.crt").read_bytes() == before
 
 
+def test_the_error_for_a_ca_key_in_utf16_names_the_encoding(certs, tmp_path):
+    certs("init")
+    key = tmp_path / "ca.key"
+    key.write_bytes(key.read_text().encode("utf-16"))
+    assert "ca.key is encoded as UTF-16" in certs("issue", "--client", "alice", code=78)
+
+
 def revoked(cert_dir):
     """The serial numbers in a directory's list."""
     return {
