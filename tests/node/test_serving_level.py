@@ -186,7 +186,7 @@ def test_a_follower_names_the_remedy_while_its_leader_holds_an_old_level():
 
     for reply in replies:
         assert reply.code == NotReadyError.code
-        assert f"`coord upgrade finalize` on the leader, server {cluster.first.id}" in reply.body[0]
+        assert "run `coord upgrade finalize`" in reply.body[0]
     assert commands_of(cluster.first) == before
     assert cluster.ask(follower, rq.Admin(rq.STATUS, {})).body[0]["pending_upgrade"]["enables"]
     assert cluster.ask(follower, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500).body == (SERVING_LEVEL,)

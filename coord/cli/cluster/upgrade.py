@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -30,6 +31,8 @@ def finalize_command(target: Target, yes: bool) -> None:
     afterwards, so take a backup first. Every member must be running the new release.
     `coord status` shows the pending level and what it enables.
     """
+    # A server refuses sessions while the level is below the one at which it serves.
+    target = replace(target, session=False)
     status = context.call(target, lambda client: client.admin.status())
     step = status["pending_upgrade"]
     if step and not yes:

@@ -181,11 +181,9 @@ class Forwarder:
         """The error for a request that needs a log entry, while the leader keeps the level low."""
         if self._level_checks < LEVEL_CHECKS_MAX or not self._follows_at_low_level():
             return None
-        # The command opens a session, which the leader is sure to accept.
         return NotReadyError(
             f"this server needs feature level {SERVING_LEVEL}, but the cluster is at level"
-            f" {self._level}: run `coord upgrade finalize` on the leader,"
-            f" server {self._driver.raft.leader}"
+            f" {self._level}: run `coord upgrade finalize`"
         )
 
     # --- the leader's side ----------------------------------------------------------------------
