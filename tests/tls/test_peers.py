@@ -13,6 +13,7 @@ import pytest
 from coord.app.tls import ServerTls
 from coord.health import foreign
 from coord.model.causes import Cause
+from coord.model.features import FEATURE_LEVEL
 from coord.node.peers.hello import Hello
 from coord.node.peers.roster import Roster
 from coord.node.peers.transport import PeerTransport
@@ -52,6 +53,7 @@ async def pair(*tls):
     servers, links = [], [Links(), Links()]
     for number, address in members.items():
         hello = Hello(number, number, bytes([number]) * 8, empty=True, peer=address)
+        hello = replace(hello, feature_level=FEATURE_LEVEL)
         roster = Roster(number, members, {})
         own = tls[number - 1]
         servers.append(

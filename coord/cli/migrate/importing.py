@@ -238,7 +238,7 @@ def _config(values: dict[str, Any]) -> Config:
 def _users(jaas: Path | None, admins: Sequence[str], config: Config, progress: Progress) -> Users:
     passwords = {}
     if jaas is not None:
-        text = decode_jaas(read_bytes(jaas, bytes_max=MIB), str(jaas))
+        text = decode_jaas(read_bytes(jaas, bytes_max=MIB))
         passwords = server_users(text, origin=str(jaas))
     if unknown := sorted(set(admins) - passwords.keys()):
         raise click.UsageError(

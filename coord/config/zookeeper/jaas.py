@@ -53,7 +53,7 @@ class _Module(NamedTuple):
     options: dict[str, _Token]
 
 
-def decode_jaas(data: bytes, _origin: str = "") -> str:
+def decode_jaas(data: bytes) -> str:
     """Decode a JAAS file. As in Java, invalid bytes become U+FFFD and line endings are kept."""
     return data.decode(json.detect_encoding(data), "replace")
 

@@ -19,6 +19,7 @@ from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.instances import WEIGHT_MAX, decode_instance
 from coord.model.limits import MIB
+from coord.model.partitioners import MEMBERS
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
@@ -328,7 +329,7 @@ async def _list_services(call: Call) -> web.StreamResponse:
 
 def _group_outside_partitioner(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     """Describe a group, unless it holds the workers of a partitioner that the caller may read."""
-    parent = (yield from look.read(parent_of(path))) if name_of(path) == "members" else None
+    parent = (yield from look.read(parent_of(path))) if name_of(path) == MEMBERS else None
     if parent and parent[0] == MARK_PREFIX + PARTITIONER.encode():
         return None
     return (yield from look.group(path))

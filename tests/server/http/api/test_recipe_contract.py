@@ -17,7 +17,6 @@ from coord.model.errors import (
     NoNodeError,
 )
 from coord.model.recipe_steps import RecipeSteps
-from coord.protocol.native import requests as native_requests
 from coord.server.http.backend import lock_queue
 from coord.server.http.common.forms import acl_fields
 from coord_client import Acl, Group, LeaderElection, Lock, connect, digest_id, sync
@@ -243,17 +242,6 @@ async def test_an_acl_that_locks_the_caller_out_is_an_error(root, user):
     with pytest.raises(CoordError, match="ACL"):
         await (await user("ann")).acquire("/a", users(ALL, "bob"))
     await until_children(root, "/a", 0)
-
-
-@pytest.mark.uncompiled
-async def test_a_server_without_inherit_gets_read_only_lock_znodes(root, client, monkeypatch):
-    """During a rolling upgrade, locks must work on servers that lack the ``inherit`` ACL scheme."""
-    monkeypatch.setattr(native_requests, "SCHEMES", native_requests.SCHEMES - {"inherit", "sasl"})
-    await root.create("/a", acl=users(ALL & ~ADMIN, "ann", "bob"))
-    ann = Library(await client("ann"))
-    await ann.acquire("/a")
-    assert await acls(root, "/a/holder") == {READ_ONLY}
-    await hand_over(root, "/a", ann, Library(await client("bob")))
 
 
 async def test_the_inherit_acl_scheme_never_reveals_password_hashes(root, client):

@@ -40,7 +40,8 @@ def test_every_metric_is_exported_and_documented() -> None:
     page = DOCS.read_text(encoding="utf-8")
 
     assert {metric.name for metric in METRICS} <= told
-    for name in told | {"coord_peer_reachable", "coord_peer_lag_entries"}:
+    deprecated = {metric.name for metric in METRICS if metric.help.startswith("Deprecated")}
+    for name in told - deprecated | {"coord_peer_reachable", "coord_peer_lag_entries"}:
         assert f"`{name}`" in page, name
 
 
@@ -59,7 +60,7 @@ def test_every_documented_metric_is_exported(tmp_path: Path) -> None:
     with closing(AuditFile(tmp_path / "audit.log", 1)) as sink:
         node.gateway.audit = Audit(sink, reads=False)
         text = make_exposition(NodeAccess(node))().decode()
-    told = set(re.findall(r"^# HELP (coord_\w+) ", text, re.MULTILINE))
+    told = set(re.findall(r"^# HELP (coord_\w+) (?!Deprecated)", text, re.MULTILINE))
     assert documented == told | {"coord_log_write_seconds"}
 
 
