@@ -9,7 +9,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ
 from coord.model.errors import BadArgumentsError, NewerFormatError, UnimplementedError
-from coord.model.features import FEATURE_LEVEL
+from coord.model.features import SERVING_LEVEL
 from coord.model.operations import (
     ADMIN,
     OPERATIONS,
@@ -68,7 +68,7 @@ def _forms(kind):
 
 
 def _user(path, access, **settings):
-    single = Single(feature_level=FEATURE_LEVEL, **settings)
+    single = Single(**settings)
     operator = single.client(LOCAL)
     assert operator.call(create("/app")).code == 0
     change(operator, "add_role", role="role", grants=[[path, access]])
@@ -135,7 +135,7 @@ def test_every_write_is_denied_by_a_read_only_acl(kind):
     """The declarations cannot enforce this, because each write checks the ACL at a different point
     among its other checks.
     """
-    peer = Single(feature_level=FEATURE_LEVEL).client()
+    peer = Single().client()
     read_only = (OPEN[0]._replace(perms=READ),)
     assert peer.call(rq.Create("/app", b"", read_only, 0, 0)).code == 0
     assert peer.call(rq.SetAcl("/", read_only, -1)).code == 0
@@ -168,11 +168,10 @@ def test_a_retry_after_a_restart_gets_the_same_reply(kind, tmp_path):
 
 
 @pytest.mark.parametrize("kind", [it for it in USE_A_ZNODE if it in LOGGED])
-@pytest.mark.parametrize("level", [1, 3])
-def test_a_new_kind_of_entry_needs_a_feature_level(kind, level):
-    """Releases at these levels support only the kinds in ``known``, and would stop at any other."""
+def test_a_new_kind_of_entry_needs_a_feature_level(kind):
+    """The previous release supports only the kinds in ``known``, and would stop at any other."""
     known = {rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Check, rq.Compare, rq.Guard}
-    peer = Single(feature_level=level).client()
+    peer = Single(feature_level=SERVING_LEVEL).client()
     for request in _forms(kind):
         assert ("requires feature level" in str(peer.call(request).body)) == (kind not in known)
 
@@ -184,7 +183,7 @@ def test_every_admin_operation_has_a_handler_and_checks_its_caller(op, monkeypat
     request = rq.Admin(op, {})
     anonymous = Peer(Single(**REQUIRED)).call(request)
     assert (anonymous.code == DENIED) == (ADMIN[op].caller is not Caller.ANYONE)
-    single = Single(feature_level=FEATURE_LEVEL)
+    single = Single()
     assert "unknown admin operation" not in str(single.client(LOCAL).call(request))
     if ADMIN[op].effect is not Effect.READ:
         assert single.client().call(request).code == DENIED

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -9,7 +10,6 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.confirmation import confirm
 from coord.cli.common.context import Target
-from coord.model.errors import MembershipError
 from coord.model.text import listed
 
 if TYPE_CHECKING:
@@ -31,9 +31,9 @@ def finalize_command(target: Target, yes: bool) -> None:
     afterwards, so take a backup first. Every member must be running the new release.
     `coord status` shows the pending level and what it enables.
     """
+    # A server refuses sessions while the level is below the one at which it serves.
+    target = replace(target, session=False)
     status = context.call(target, lambda client: client.admin.status())
-    if "pending_upgrade" not in status:
-        raise MembershipError(f"cannot finalize the upgrade: upgrade server {status['node']} first")
     step = status["pending_upgrade"]
     if step and not yes:
         output.note(f"Feature level {step['level']} enables {listed(step['enables'])}.")

@@ -16,6 +16,8 @@ _BLANK: Final = " \t\f"
 _ENTRY: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*([=:]?)(.*)", re.DOTALL)
 _ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
+_AS_LATIN_1: Final = {0xDC00 + byte: byte for byte in range(0x80, 0x100)}
+"""Turns the escapes of bytes that are not UTF-8 into Latin-1, the encoding that Java assumes."""
 
 
 class Entry(NamedTuple):
@@ -42,13 +44,13 @@ class Properties:
 
     def load(self, data: bytes, origin: str) -> None:
         """Add a file's entries. As in Java, a key's last entry wins. Raises ConfigError."""
-        try:
-            text = decode_text(data, origin)
-        except ConfigError:
-            text = data.decode("latin-1")  # The encoding that Java assumes.
+        text = decode_text(data, origin, errors="surrogateescape")
         if "\0" in text:
             raise ConfigError(f"{origin} is not a text file")
-        for number, line in _logical_lines(text):
+        for number, escaped in _logical_lines(text):
+            line = escaped.translate(_AS_LATIN_1)
+            if line != escaped and not escaped.encode(errors="ignore").isascii():
+                raise ConfigError(f"{origin}, line {number} mixes encodings; save it as UTF-8")
             match = _ENTRY.fullmatch(line)
             assert match is not None
             key, value = _unescaped(match[1]), _unescaped(match[3])

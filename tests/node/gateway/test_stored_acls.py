@@ -7,14 +7,13 @@ from __future__ import annotations
 import pytest
 
 from coord.model import acl as acls
-from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
-from coord.model.features import INHERIT_LEVEL
 from coord.store.apply import multi
 from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
 from tests.support.node import zookeeper as zk
+from tests.support.node.inheriting import by_gateway_and_by_apply, resolve_in
 from tests.support.node.single import Single, create, get, put
 from tests.support.node.stepping import (
     INHERIT,
@@ -69,7 +68,7 @@ def test_requests_complete_even_if_their_acls_are_evicted_before_they_resume():
     """The step of one request can finish loading the ACL of another, and later loads then evict
     that ACL.
     """
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peers = [single.client() for _ in range(100)]
     for number, peer in enumerate(peers):
         peer.call(rq.Create(f"/{number}", b"", users(number, 250 if number else 600), 0, 0))
@@ -81,7 +80,7 @@ def test_requests_complete_even_if_their_acls_are_evicted_before_they_resume():
 
 def test_a_replay_under_a_long_acl_catches_up_with_a_continuous_writer():
     """Later requests of the connection wait for the replay."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     writer, watcher = single.client(), single.client()
     since = writer.call(rq.Create("/a", b"", users("a", 3_500), 0, 0)).revision
     written = writer.call(put("/a", b"")).xid
@@ -98,7 +97,6 @@ def test_a_replay_under_a_long_acl_catches_up_with_a_continuous_writer():
 def test_a_multi_does_not_pause_between_loading_an_acl_and_checking_it(tmp_path, monkeypatch):
     """Reads can evict the ACL while a quota's subtree is counted."""
     log, measure, counts = Log(make_memory(tmp_path)), multi.measure_ahead, []
-    log.apply(commands.raise_feature_level(2))
     log.write(rq.Create("/zookeeper/quota/a", b"", users("quota", 300), 0, 0))
 
     def evicting(*arguments):
@@ -128,7 +126,7 @@ def test_the_error_message_of_a_failed_write_loads_no_long_acl(world):
 
 def test_the_error_messages_of_one_batch_load_a_limited_number_of_acl_entries(monkeypatch):
     """Each ACL alone is short enough to be loaded in one step."""
-    single = Single(step_ms=ONE_STEP, feature_level=2)
+    single = Single(step_ms=ONE_STEP)
     peer, paths = single.client(), [f"/{n}" for n in range(30)]
     for path in paths:
         peer.call(rq.Create(path, b"", users(path, 100), 0, 0))
@@ -221,10 +219,11 @@ def test_a_shared_acl_of_usual_size_causes_no_extra_steps_or_pages():
     assert not [step for path in paths for step in single.node.reader.load_acl(path)]
 
 
-@pytest.mark.parametrize("level", [2, INHERIT_LEVEL])
-def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, level):
+@by_gateway_and_by_apply
+def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, resolver):
     """The request is small until its ACL is resolved."""
-    world = World(monkeypatch, level)
+    resolve_in(resolver, monkeypatch)
+    world = World(monkeypatch)
     path, reader = f"{PATHS[0]}/new", world.single.node.reader
     xids = world.native.send(rq.Create(path, b"", INHERIT, 0, 0), put(path, b"x"))
     world.settle()

@@ -118,6 +118,9 @@ def releases():
     return sorted(found, key=lambda each: [int(part) for part in each.name.split(".")])
 
 
+LAST_RELEASE = releases()[-1]
+ALL = tuple(each.name for each in releases())
+OLDEST, NEWEST = ALL[0], ALL[-1]
 _sources = {}
 
 
@@ -135,16 +138,9 @@ def source_of(name, tmp_path_factory):
     pytest.skip(reason)
 
 
-ALL = tuple(each.name for each in releases())
-OLDEST, NEWEST = ALL[0], ALL[-1]
-
-
 def parameter(release, *values, is_sampled=True):
-    """A value for the ``release`` fixture, and for further arguments. One worker runs a release's
-    tests, so that its source is extracted and compiled to bytecode once."""
-    marks = [pytest.mark.xdist_group(f"compat-{release.name}")]
-    if not is_sampled:
-        marks.append(pytest.mark.exhaustive)
+    """A value for the argument ``release``, and for further arguments."""
+    marks = [] if is_sampled else [pytest.mark.exhaustive]
     return pytest.param(release, *values, id="-".join([release.name, *values]), marks=marks)
 
 
@@ -154,13 +150,12 @@ def for_releases(condition, sample=ALL):
     chosen = [each for each in releases() if condition(each)]
     assert any(each.name in sample for each in chosen)
     parameters = [parameter(each, is_sampled=each.name in sample) for each in chosen]
-    return pytest.mark.parametrize("release", parameters, indirect=True)
+    return pytest.mark.parametrize("release", parameters)
 
 
-def for_upgrades(condition=lambda _release: True):
-    """Like ``for_releases``, with the oldest and the newest of them as the sample."""
-    names = [each.name for each in releases() if condition(each)]
-    return for_releases(condition, sample=(names[0], names[-1]))
+def for_releases_with(file, sample=ALL):
+    """Like ``for_releases``, for the releases that have recorded ``file``."""
+    return for_releases(lambda release: (release.directory / file).exists(), sample)
 
 
 def for_cases(argument, samples):
@@ -172,4 +167,4 @@ def for_cases(argument, samples):
         for each in releases()
         for case, names in samples.items()
     ]
-    return pytest.mark.parametrize(("release", argument), parameters, indirect=["release"])
+    return pytest.mark.parametrize(("release", argument), parameters)
