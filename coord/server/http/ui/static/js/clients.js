@@ -1,6 +1,6 @@
 // Looks up sessions' client names, which most responses omit.
 
-import { get } from "/page/js/api.js";
+import { app } from "/page/js/app.js";
 import { h, patch } from "/page/js/dom.js";
 import { shownName } from "/page/js/format.js";
 
@@ -50,7 +50,7 @@ async function lookUp() {
   waiting = new Map();
   const found = new Map();
   const read = async (path, query) => {
-    const page = await get(path, { limit: PAGE, ...query });
+    const page = await app.ask("GET", path, { query: { limit: PAGE, ...query } });
     for (const one of page.sessions) found.set(BigInt(one.session), one.client);
     return page;
   };
