@@ -7,7 +7,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from coord.model.features import FEATURE_LEVEL
 from tests.system.mutants import directed_clients, directed_core
 from tests.system.mutants.steps import SLOW_DISK, Focus, draw_scripts
 from tests.system.sim.drawing import draw_faults, draw_usual
@@ -29,9 +28,7 @@ _BUSY: Final = {"clients": 6, "depth": 3, "think_ms": 20}
 
 def _hidden(fault: str) -> Focus:
     plan = {"fault_ms": 500, "restarts": 5, "handicap": fault, "clients": 1, "nodes": 3}
-    return Focus(
-        ("kill",), calm_ms=500, who="follower", plan=plan | {"level": FEATURE_LEVEL}, is_plain=True
-    )
+    return Focus(("kill",), calm_ms=500, who="follower", plan=plan, is_plain=True)
 
 
 FOCUSES: Final[dict[str, Focus]] = {

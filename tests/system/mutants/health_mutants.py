@@ -40,15 +40,6 @@ MUTANTS: Final = (
         "rolling-restarts",
     ),
     one(
-        "old-release-counts",
-        (0,),
-        "a server that reports no lag is judged by its position",
-        "coord.health.caught_up",
-        "if view.lag else view.applied >= _commit_for(view, up))",
-        "if view.lag else True)",
-        "rolling-restarts",
-    ),
-    one(
         "unconnected-voters-count",
         (0,),
         "the voters that count could elect a leader among themselves",

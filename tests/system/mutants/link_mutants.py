@@ -13,28 +13,16 @@ from tests.system.sim.slow_links import Site
 _SNAPSHOTS: Final = "coord.raft.snapshots"
 _REPLICATION: Final = "coord.raft.replication"
 
-IMPATIENT_LEADER: Final = (
-    Edit(_SNAPSHOTS, " and progress.pacer.is_idle:", ":"),
-    Edit(_SNAPSHOTS, "min(remaining, size, raft", "min(remaining, raft"),
-)
-"""The leader of 0.4.0, which sends large chunks and asks about them while they are on the link."""
-FORGETFUL_FOLLOWER: Final = (Edit(_SNAPSHOTS, "queued = raft.chunk", "queued = None"),)
-"""The follower of 0.4.0, in which such a question replaces the chunk."""
-ANSWERS_WITHOUT_ROOM: Final = (
-    Edit(
-        "coord.store.recovery.snapshot_store",
-        "if shortage:\n            self._storage",
-        "if shortage and data:\n            self._storage",
-    ),
-)
-"""The follower of 0.4.0, which asks for a chunk that it cannot store."""
-
 _PLANTED: Final[tuple[tuple[str, str, Callable[[Site], None], tuple[Edit, ...]], ...]] = (
     (
         "question-replaces-chunk",
         "a question about a chunk does not discard it",
         slow_links.by_snapshot,
-        (*IMPATIENT_LEADER, *FORGETFUL_FOLLOWER),
+        (
+            Edit(_SNAPSHOTS, " and progress.pacer.is_idle:", ":"),
+            Edit(_SNAPSHOTS, "min(remaining, size, raft", "min(remaining, raft"),
+            Edit(_SNAPSHOTS, "queued = raft.chunk", "queued = None"),
+        ),
     ),
     (
         "probe-repeats-entries",
@@ -112,7 +100,14 @@ _PLANTED: Final[tuple[tuple[str, str, Callable[[Site], None], tuple[Edit, ...]],
         "chunks-sent-without-room",
         "no chunks are sent to a follower that cannot store them",
         slow_links.without_room,
-        (*ANSWERS_WITHOUT_ROOM, Edit(_SNAPSHOTS, "else TRIAL_BYTES", "else remaining")),
+        (
+            Edit(
+                "coord.store.recovery.snapshot_store",
+                "if shortage:\n            self._storage",
+                "if shortage and data:\n            self._storage",
+            ),
+            Edit(_SNAPSHOTS, "else TRIAL_BYTES", "else remaining"),
+        ),
     ),
 )
 

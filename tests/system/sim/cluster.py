@@ -11,7 +11,7 @@ from coord.model.types import SessionId
 from coord.node.peers.bootstrap import InitialMember
 from coord.raft.types import NodeId
 from coord.raft.violation import require
-from tests.system.sim import apps, level_2_programs, programs
+from tests.system.sim import apps, bulk_and_user_programs, programs
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.chores import EndState, Setup
 from tests.system.sim.clients import SimClient
@@ -131,7 +131,7 @@ class Cluster:
         """Start the servers without faults, and create the initial znodes and accounts."""
         for member in self.members.values():
             member.start()
-        intents = programs.setup(self.plan.keys) + level_2_programs.setup(self.plan.programs)
+        intents = programs.setup(self.plan.keys) + bulk_and_user_programs.setup(self.plan.programs)
         program = Setup(intents)
         wanted = len(intents)
         client = SimClient(
@@ -148,9 +148,8 @@ class Cluster:
         client.stopping = True
         client.hang_up()
         client.process.crash()
-        if self.plan.level > 1 or self.plan.observers:
-            self._until(self._is_complete, SETUP_US, "raise the level and add the observers")
-        if self.plan.level > 1 and "user" in self.plan.programs:
+        self._until(self._is_complete, SETUP_US, "raise the level and add the observers")
+        if "user" in self.plan.programs:
             for change in accounts.FIRST_CHANGES:
                 self._set_up_account(change)
 
@@ -229,7 +228,7 @@ class Cluster:
 
     def _program(self, kind: str, name: str) -> programs.Program:
         stream = self.kernel.streams.get(f"program/{name}")
-        entry_bytes = self.plan.knobs_in_force().command_bytes
+        entry_bytes = self.plan.knobs.command_bytes
         made: dict[str, Callable[[], programs.Program]] = {
             "register": lambda: programs.Register(name, stream, self.plan.keys),
             "counter": programs.Counter,
@@ -243,8 +242,8 @@ class Cluster:
             "directory": lambda: Directory(stream),
             "reader": lambda: Reader(name, stream, self.plan.keys),
             "asker": lambda: Asker(name, stream),
-            "bulk": lambda: level_2_programs.Bulk(name, stream, entry_bytes),
-            "user": lambda: level_2_programs.User(name, stream, self.history),
+            "bulk": lambda: bulk_and_user_programs.Bulk(name, stream, entry_bytes),
+            "user": lambda: bulk_and_user_programs.User(name, stream, self.history),
         }
         return made[kind]()
 

@@ -11,7 +11,6 @@ import random
 from dataclasses import replace
 from typing import Final
 
-from coord.model.features import FEATURE_LEVEL
 from tests.system.sim.engine.kernel import US_PER_MS
 from tests.system.sim.engine.streams import Streams
 from tests.system.sim.plan import (
@@ -123,8 +122,8 @@ came over, so several MB/s on the others would excuse that one for longer than t
 
 def draw(seed: int) -> Plan:
     """Return the complete plan for a seed."""
-    plan = draw_at_level_1(seed)
-    _draw_level_2(Streams(seed).get("plan/level-2"), plan)
+    plan = draw_extended(seed)
+    _draw_common(Streams(seed).get("plan/level-2"), plan)
     _draw_history_drops(Streams(seed).get("plan/history"), plan)
     _draw_links(Streams(seed).get("plan/links"), plan)
     plan.restarts = Streams(seed).get("plan/restarts").choice(RESTARTS)
@@ -187,26 +186,23 @@ def draw_degradation(stream: random.Random) -> Degradation:
     )
 
 
-def draw_at_level_1(seed: int) -> Plan:
-    """Return the part of a seed's plan that needs only feature level 1. It has no observers,
-    accounts or large requests."""
+def draw_extended(seed: int) -> Plan:
+    """Return the base plan for a seed with the less common workloads and faults."""
     plan = draw_usual(seed)
     _draw_more(Streams(seed).get("plan/more"), plan)
     return plan
 
 
-def _draw_level_2(stream: random.Random, plan: Plan) -> None:
+def _draw_common(stream: random.Random, plan: Plan) -> None:
     """Add an observer, accounts and large requests. Each is chosen separately, for most plans.
 
-    Most clusters start at the current feature level. The others start at level 1 and are upgraded.
+    Some plans also get a rolling upgrade.
     """
     if stream.random() < OBSERVER_CHANCE:
         plan.observers = 1
         _shorten(plan)
     more: list[Fault] = []
-    if stream.random() < CURRENT_CHANCE:
-        plan.level = FEATURE_LEVEL
-    else:
+    if stream.random() >= CURRENT_CHANCE:
         # Schedule several upgrade faults, because half of them upgrade only one server.
         for _ in range(3):
             at_ms = stream.randrange(plan.fault_ms // 2)
@@ -227,7 +223,7 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
 
 
 def _draw_history_drops(stream: random.Random, plan: Plan) -> None:
-    if plan.level == FEATURE_LEVEL and stream.random() < DROP_CHANCE:
+    if stream.random() < DROP_CHANCE:
         times = (stream.randrange(plan.fault_ms) for _ in range(3))
         drops = (Fault(at_ms, "drop-history", pick=stream.randrange(PICKS)) for at_ms in times)
         plan.faults = tuple(sorted((*plan.faults, *drops), key=lambda fault: fault.at_ms))

@@ -146,7 +146,6 @@ class Invariants:
                 level = member.store.machine.feature_level
                 is_raised = member.is_upgraded and level == member.version
                 self.reached["feature level raised"] += is_raised
-                self.reached["upgrade from level 1"] += is_raised and level == 2
                 self.reached["digests compared"] += bool(member.store.machine.digests)
 
     def check(self, member: Member) -> None:

@@ -42,7 +42,6 @@ def plan_for(plan: Plan) -> Plan:
     stream = Streams(plan.seed).get("plan/pipelines")
     return Plan(
         plan.seed,
-        level=plan.level,
         clients=6,
         depth=stream.choice((5, 8, 12)),
         think_ms=500,

@@ -9,9 +9,10 @@ its meaning when other faults are removed.
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
+from coord.model.features import FEATURE_LEVEL
 from coord.raft import RaftConfig
 from tests.system.sim.engine.disk import DiskConditions
 from tests.system.sim.engine.network import Conditions
@@ -52,8 +53,8 @@ DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
 MORE_FAULTS: Final = ("tree-lost", "count")
 """Kinds of fault that ``drawing`` adds to some plans. They are drawn from a separate random stream,
 so that they do not alter a seed's choices from FAULTS."""
-LEVEL_2_FAULTS: Final = ("accounts", "drop-history")
-"""Kinds of fault that exercise the features of level 2. ``drawing`` adds them to some plans."""
+ADMIN_FAULTS: Final = ("accounts", "drop-history")
+"""An operator's requests that ``drawing`` adds to some plans."""
 LINK_FAULTS: Final = ("slow-link", "black-hole")
 """Kinds of fault that limit what one server's links carry. ``drawing`` adds them to some plans."""
 ROLES: Final = ("any", "leader", "follower", "learner")
@@ -78,8 +79,8 @@ PROGRAMS: Final = (
 )
 MORE_PROGRAMS: Final = ("limited", "directory", "reader", "asker")
 """Client workloads that ``drawing`` adds to some plans."""
-LEVEL_2_PROGRAMS: Final = ("bulk", "user")
-"""Client workloads that exercise feature level 2. ``drawing`` adds them to most plans."""
+COMMON_PROGRAMS: Final = ("bulk", "user")
+"""Client workloads that ``drawing`` adds to most plans."""
 LINK_DEGRADATIONS: Final = ("bandwidth", "latency", "loss", "mtu")
 DEGRADATIONS: Final = (*LINK_DEGRADATIONS, "slow-disk", "stuck-disk", "cpu")
 """The ways in which a server can be slow without failing. ``degrading`` injects them."""
@@ -100,7 +101,7 @@ class Fault:
     pick: int = 0
 
     def __post_init__(self) -> None:
-        kinds = (*FAULTS, *DIRECTED, *MORE_FAULTS, *LEVEL_2_FAULTS, *LINK_FAULTS)
+        kinds = (*FAULTS, *DIRECTED, *MORE_FAULTS, *ADMIN_FAULTS, *LINK_FAULTS)
         if self.kind not in kinds or self.phase not in (*PHASES, *DIRECTED_PHASES):
             raise ValueError(f"no such fault: {self}")
 
@@ -205,8 +206,8 @@ class Knobs:
     """The size above which a revision's watch events are sent in parts."""
     node_writes_in_flight: int = 20_000
     command_bytes: int = 0
-    """A write larger than this is split over several log entries, which needs feature level 2. For
-    this field and the next two, 0 keeps the server's own thresholds."""
+    """A write larger than this is split over several log entries. For this field and the next two,
+    0 keeps the server's own thresholds."""
     step_operations: int = 0
     """Scales the size thresholds above which a server decodes, applies and commits a command in
     several steps. ``rare_paths.THRESHOLDS`` gives the factor for each threshold."""
@@ -234,7 +235,7 @@ class Plan:
     """Servers that start outside the cluster and may be added to it."""
     observers: int = 0
     """Additional servers that ask to join as observers."""
-    level: int = 1
+    level: int = FEATURE_LEVEL
     """The highest feature level that the servers' software supports before any upgrade."""
     clients: int = 5
     depth: int = 2
@@ -289,11 +290,6 @@ class Plan:
     knobs: Knobs = field(default_factory=Knobs)
     network: Conditions = field(default_factory=Conditions)
     disk: DiskConditions = field(default_factory=DiskConditions)
-
-    def knobs_in_force(self) -> Knobs:
-        """Return the knobs, with ``command_bytes`` reset to 0 if the plan starts at feature level
-        1. That level cannot split a write, so it would refuse those above the lowered limit."""
-        return self.knobs if self.level > 1 else replace(self.knobs, command_bytes=0)
 
 
 def to_dict(plan: Plan) -> dict[str, Any]:

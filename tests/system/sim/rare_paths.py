@@ -80,7 +80,7 @@ PATHS: Final = (
     *PROBES,
     *OVERTAKING,
     "client on an observer",
-    "upgrade from level 1",
+    "feature level raised",
     "user changed",
     "role changed",
     "token changed",

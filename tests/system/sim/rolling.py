@@ -20,14 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.health.diagnosis import diagnose, seats_of
 from coord.health.meters import TEST_INTERVAL_MS, TEST_INTERVAL_MS_MAX
-from coord.health.speeds import LARGE_BYTES, URGENT_BYTES
+from coord.health.speeds import LARGE_BYTES
 from coord.health.status_views import NodeView
 from coord.health.status_wait import StatusWait
 from coord.health.stopping import StopWait
 from coord.health.voter_tests import EXPIRY_MS
 from coord.model.errors import StorageError
 from coord.model.fault_tolerance import strength
-from coord.model.features import PINGS_LEVEL
 from coord.node.access import NodeAccess
 from coord.node.core.speed_monitor import ROUND_MS
 from coord.raft.violation import require
@@ -152,9 +151,7 @@ class RollingRestart:
         """Begin one of HIDDEN_FAULTS, and stop the leader if a wait allows it."""
         cluster = self._cluster
         leader = next((it for it in cluster.running() if it.leads), None)
-        # Earlier releases make no tests, and so cannot notice these faults.
-        is_tested = all(it.version >= PINGS_LEVEL for it in cluster.members.values())
-        if leader is None or leader.process.paused or not is_tested:
+        if leader is None or leader.process.paused:
             return
         with self._idle():
             until_us = self._kernel.now_us + STUCK_US
@@ -200,12 +197,7 @@ class RollingRestart:
         if self._writes.began_us < self._kernel.now_us - 2 * US_PER_S:
             return []
         nodes = _answering(self._cluster)
-        allowed = _by_status(nodes) | _by_hook(nodes)
-        # One of the servers may run a release that does not measure its lag.
-        old = self._cluster.plan.seed % len(self._cluster.members) + 1
-        if can_pose_as_old(self._cluster, old):
-            allowed |= _by_status(nodes, old)
-        return sorted(allowed)
+        return sorted(_by_status(nodes) | _by_hook(nodes))
 
     def _restart(self, member: Member, handicap: str, *, has_waited: bool = False) -> None:
         cluster, writes = self._cluster, self._writes
@@ -214,7 +206,6 @@ class RollingRestart:
         before = cluster.describe()
         followers = _following_the_log_of(cluster, member)
         unnoticed = [] if has_waited else unnoticed_black_holes(cluster, member.id)
-        unnoticed += untested_black_holes(cluster, member.id)
         assert member.node is not None
         way = self._stream.choice(("kill", "hand over", "freeze"))
         if way == "hand over":
@@ -369,21 +360,6 @@ def unnoticed_black_holes(cluster: Cluster, stopping: int) -> list[tuple[str, st
     return found
 
 
-def untested_black_holes(cluster: Cluster, stopping: int) -> list[tuple[str, str]]:
-    """The black holes between the other voters of which no server has evidence: one end runs a
-    release that tests no links, and the receiver has every committed entry."""
-    nodes = _answering(cluster)
-    commit = max(it.raft.commit for it in nodes)
-    voters = {it.id for node in nodes for it in node.raft.membership.voters} - {stopping}
-    paths = [
-        (host_name(sender.id), host_name(receiver.id))
-        for sender, receiver in permutations([it for it in nodes if it.id in voters], 2)
-        if min(cluster.members[it.id].version for it in (sender, receiver)) < PINGS_LEVEL
-        if receiver.raft._raft.log.last >= commit
-    ]
-    return [it for it in paths if cluster.network.is_too_large(*it, LARGE_BYTES)]
-
-
 def unready(cluster: Cluster) -> set[int]:
     """The servers that are down or whose ``/readyz`` fails."""
     ready = {it.id for it in cluster.running() if health.report(NodeAccess(it.node))["ready"]}
@@ -438,31 +414,13 @@ def _answering(cluster: Cluster) -> list[Node]:
     return [it.node for it in cluster.running() if it.node is not None and not it.process.paused]
 
 
-def can_pose_as_old(cluster: Cluster, server: int) -> bool:
-    """Whether ``server`` may be judged as if it ran release 0.4.0, which exchanges no pings.
-
-    It may not if one ping can block a link to another voter for longer than CONTINUES_US. Every
-    release that suffers from that also reports the measurements that ``views`` would hide.
-    """
-    voters = {it.id for node in _answering(cluster) for it in node.raft.membership.voters}
-    pinging = [
-        it.id for it in cluster.members.values() if it.id in voters and it.version >= PINGS_LEVEL
-    ]
-    return server not in pinging or not any(
-        0 < cluster.network.bytes_per_s(*path) < URGENT_BYTES * US_PER_S // CONTINUES_US
-        for path in both_ways([server], [it for it in pinging if it != server])
-    )
+def views(nodes: list[Node]) -> list[NodeView]:
+    """The servers' statuses."""
+    return [NodeView.of_status(str(node.id), node.statistics().as_dict()) for node in nodes]
 
 
-def views(nodes: list[Node], old: int = 0) -> list[NodeView]:
-    """The servers' statuses. That of server ``old`` lacks what release 0.4.0 does not report."""
-    found = [NodeView.of_status(str(node.id), node.statistics().as_dict()) for node in nodes]
-    lacking: dict[str, Any] = {"lag": None, "earlier_commit": None, "tests": None}
-    return [replace(it, **lacking) if it.id == old else it for it in found]
-
-
-def _by_status(nodes: list[Node], old: int = 0) -> set[int]:
-    seats = seats_of(views(nodes, old))
+def _by_status(nodes: list[Node]) -> set[int]:
+    seats = seats_of(views(nodes))
     return {
         seat.id
         for seat in seats

@@ -61,7 +61,6 @@ SITUATIONS: Final = (
     "node added",
     "node promoted",
     "node replaced",
-    "feature level raised",
     "entry of the next version",
     "records of both widths",
     "digests compared",

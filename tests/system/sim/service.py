@@ -20,7 +20,6 @@ from contextlib import contextmanager
 from itertools import cycle
 from typing import Final
 
-from coord.model.features import FEATURE_LEVEL
 from coord.model.types import SessionId
 from coord.raft.violation import InvariantViolation
 from coord.session.expiry import GRACE_MS
@@ -59,7 +58,7 @@ Client = LibraryClient | ZkClient
 
 def production_plan(seed: int, voters: int = 3) -> Plan:
     """A plan without faults, clients or lowered limits."""
-    return Plan(seed, nodes=voters, level=FEATURE_LEVEL, programs=(), clients=0)
+    return Plan(seed, nodes=voters, programs=(), clients=0)
 
 
 class Writer:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from coord.model.features import FEATURE_LEVEL
 from coord.raft.violation import require
 from tests.system.sim import programs
 from tests.system.sim.chores import Setup
@@ -137,7 +136,7 @@ class Site:
 def site(seed: int = 1) -> Iterator[Site]:
     """A running cluster whose logs keep no entries for slow followers."""
     knobs = Knobs(log_entries_kept=1, history_entries=1, checkpoint_entries=64)
-    plan = Plan(seed, level=FEATURE_LEVEL, programs=(), knobs=knobs)
+    plan = Plan(seed, programs=(), knobs=knobs)
     cluster = Cluster(plan)
     with in_force(plan):
         cluster.prepare()

@@ -12,7 +12,6 @@ from typing import Final
 
 from hypothesis import strategies as st
 
-from coord.model.features import FEATURE_LEVEL
 from tests.system.sim.drawing import (
     BYTES_PER_S,
     LARGE,
@@ -25,9 +24,9 @@ from tests.system.sim.drawing import (
 from tests.system.sim.engine.disk import DiskConditions
 from tests.system.sim.engine.network import Conditions
 from tests.system.sim.plan import (
+    ADMIN_FAULTS,
+    COMMON_PROGRAMS,
     FAULTS,
-    LEVEL_2_FAULTS,
-    LEVEL_2_PROGRAMS,
     LINK_FAULTS,
     MORE_FAULTS,
     MORE_PROGRAMS,
@@ -45,7 +44,7 @@ FAULTS_LEAST: Final = (0, 4, 8)
 """The choices for a plan's minimum number of faults. Hypothesis otherwise prefers short lists."""
 LENGTH_MS_MAX: Final = 3_000
 DIGIT_BITS: Final = 6
-KINDS: Final = (*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS, *LINK_FAULTS)
+KINDS: Final = (*FAULTS, *MORE_FAULTS, *ADMIN_FAULTS, *LINK_FAULTS)
 PROGRAMS_MAX: Final = 6
 
 
@@ -100,14 +99,13 @@ def _knobs(draw: st.DrawFn) -> Knobs:
 @st.composite
 def plans(draw: st.DrawFn) -> Plan:
     """Draw any plan of moderate size."""
-    program = st.sampled_from((*PROGRAMS, *MORE_PROGRAMS, *LEVEL_2_PROGRAMS))
+    program = st.sampled_from((*PROGRAMS, *MORE_PROGRAMS, *COMMON_PROGRAMS))
     programs = draw(st.lists(program, min_size=1, max_size=PROGRAMS_MAX, unique=True))
     return Plan(
         seed=draw(number(0, (1 << 32) - 1)),
         nodes=draw(st.sampled_from((3, 3, 3, 5))),
         spares=draw(st.integers(0, 2)),
         observers=draw(st.integers(0, 1)),
-        level=draw(st.sampled_from((FEATURE_LEVEL, FEATURE_LEVEL, 1))),
         clients=draw(st.integers(2, 5)),
         depth=draw(st.integers(1, 3)),
         library_every=draw(st.integers(0, 3)),

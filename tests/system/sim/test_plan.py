@@ -11,17 +11,16 @@ from typing import Final
 import pytest
 from hypothesis import find, given
 
-from coord.model.features import FEATURE_LEVEL
-from tests.system.sim.drawing import LARGE, TINY, draw, draw_at_level_1, draw_usual
+from tests.system.sim.drawing import LARGE, TINY, draw, draw_extended, draw_usual
 from tests.system.sim.engine.kernel import US_PER_MS
 from tests.system.sim.faults import TABLE
 from tests.system.sim.phases import IN_PHASE
 from tests.system.sim.plan import (
+    ADMIN_FAULTS,
+    COMMON_PROGRAMS,
     DIRECTED,
     DIRECTED_PHASES,
     FAULTS,
-    LEVEL_2_FAULTS,
-    LEVEL_2_PROGRAMS,
     LINK_FAULTS,
     MORE_FAULTS,
     MORE_PROGRAMS,
@@ -70,7 +69,7 @@ def test_every_fault_kind_role_and_phase_is_implemented_and_generated() -> None:
     """
     faults = [fault for seed in SEEDS for fault in draw(seed).faults]
 
-    drawn = {*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS, *LINK_FAULTS}
+    drawn = {*FAULTS, *MORE_FAULTS, *ADMIN_FAULTS, *LINK_FAULTS}
     assert set(TABLE) == {*drawn, *DIRECTED}
     assert {fault.kind for fault in faults} == drawn
     assert {fault.who for fault in faults} == set(ROLES)
@@ -89,12 +88,12 @@ def test_each_setting_is_lowered_in_some_plans_and_default_in_others() -> None:
 
 @pytest.mark.slow
 def test_optional_workloads_and_faults_leave_the_base_workloads_unchanged() -> None:
-    """``draw_at_level_1`` adds them, from fixed lists, to some base plans of ``draw_usual``."""
-    more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
+    """``draw_extended`` adds them, from fixed lists, to some base plans of ``draw_usual``."""
+    more = [seed for seed in SEEDS if draw_extended(seed) != draw_usual(seed)]
 
     assert len(SEEDS) // 4 < len(more) < len(SEEDS)
     for seed in SEEDS:
-        plan, usual = draw_at_level_1(seed), draw_usual(seed)
+        plan, usual = draw_extended(seed), draw_usual(seed)
         plan.programs = tuple(name for name in plan.programs if name not in MORE_PROGRAMS)
         left = [fault for fault in plan.faults if fault not in usual.faults]
         assert plan.programs == usual.programs
@@ -102,20 +101,15 @@ def test_optional_workloads_and_faults_leave_the_base_workloads_unchanged() -> N
 
 
 @pytest.mark.slow
-def test_most_plans_test_the_current_level() -> None:
-    """Most plans start at the current feature level, run that level's workloads, and lower the
-    thresholds above which a request counts as large. Most have an observer. Some start at level
-    1."""
+def test_most_plans_have_an_observer_accounts_and_large_requests() -> None:
     plans = [draw(seed) for seed in SEEDS]
-    current = [plan for plan in plans if plan.level == FEATURE_LEVEL]
     half = len(plans) // 2
 
-    assert half < len(current) < len(plans)
     assert sum(plan.observers > 0 for plan in plans) > half
-    for name in LEVEL_2_PROGRAMS:
-        assert sum(name in plan.programs[: plan.clients] for plan in current) > half, name
+    for name in COMMON_PROGRAMS:
+        assert sum(name in plan.programs[: plan.clients] for plan in plans) > half, name
     for name in LARGE:
-        assert sum(getattr(plan.knobs, name) > 0 for plan in current) > half, name
+        assert sum(getattr(plan.knobs, name) > 0 for plan in plans) > half, name
 
 
 @pytest.mark.slow

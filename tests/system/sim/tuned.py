@@ -25,7 +25,7 @@ from tests.system.sim.plan import Plan
 def in_force(plan: Plan) -> Iterator[None]:
     """Within the ``with`` block, set the server constants to the plan's values (its *knobs*), and
     patch in the simulated next release of coord, which tests rolling upgrades (see ``upgrade``)."""
-    knobs = plan.knobs_in_force()
+    knobs = plan.knobs
     assert knobs.sample_entries % knobs.checkpoint_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [
         (retention, "_CHECKPOINT_MASK", knobs.checkpoint_entries - 1),

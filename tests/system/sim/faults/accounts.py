@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
 from tests.system.sim.accounts_model import ACCESS
+from tests.system.sim.bulk_and_user_programs import TEAM_PATHS, USERS
 from tests.system.sim.history import AccountRequest, History
-from tests.system.sim.level_2_programs import TEAM_PATHS, USERS
 from tests.system.sim.strike import Strike
 
 if TYPE_CHECKING:

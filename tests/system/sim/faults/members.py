@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from coord.model import requests as rq
-from coord.model.features import HISTORY_DROP_LEVEL
 from coord.model.limits import SECRET_BYTES
 from coord.node.admin.requests import RECONFIGURE
 from coord.protocol.native.client import Reply
@@ -156,7 +155,7 @@ def _drop_history(strike: Strike) -> None:
     node = member.node
     if node is None or member.process.paused:
         strike.in_vain = True
-    elif node.store.machine.feature_level >= HISTORY_DROP_LEVEL:
+    else:
         applied = node.store.machine.applied_index
         through = strike.stream.choice((applied, strike.stream.randint(1, applied)))
         member.process.call_soon(lambda: node.history.drop(through, lambda _outcome: None))

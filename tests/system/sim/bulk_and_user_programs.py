@@ -1,4 +1,4 @@
-"""Simulated clients that use feature level 2: ``Bulk`` sends large requests, and ``User`` logs in.
+"""Two simulated clients: ``Bulk`` sends large requests, and ``User`` logs in.
 The module ``rare_paths`` lowers the server's size thresholds, so modest requests count as large."""
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.system.sim.programs import (
 
 WIDE: Final = "/wide"
 NAMES: Final = ("a", "m" * 481, "n" * 2_000)
-"""Names of znodes below WIDE. From feature level 2, a name can have more than 480 bytes."""
+"""Names of znodes below WIDE. A name of more than 480 bytes is stored differently."""
 GROUP: Final = 9
 """The number of znodes in one transaction. It exceeds the thresholds, as lowered by ``rare_paths``,
 above which the server applies a transaction or lists children in several steps."""

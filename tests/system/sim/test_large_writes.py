@@ -1,10 +1,9 @@
-"""Tests feature level 2 (large writes and accounts) while leaders fail with uncommitted entries."""
+"""Tests large writes and accounts while leaders fail with uncommitted entries."""
 
 from __future__ import annotations
 
 import pytest
 
-from coord.model.features import FEATURE_LEVEL
 from tests.support.sampling import sampled
 from tests.system.sim import keeping
 from tests.system.sim.plan import Fault, Knobs, Plan
@@ -24,7 +23,7 @@ FAULTS = (
 
 @pytest.mark.parametrize("seed", sampled([1, 2], [1]))
 def test_checkers_pass_for_writes_that_span_log_entries_while_leaders_fail(seed):
-    plan = Plan(seed, level=FEATURE_LEVEL, clients=4, zookeeper_every=2, faults=FAULTS)
+    plan = Plan(seed, clients=4, zookeeper_every=2, faults=FAULTS)
     plan.programs, plan.library_every = ("bulk", "bulk", "bulk", "user"), 3
     plan.knobs = Knobs(command_bytes=3_000, step_operations=2, listed_names=2)
     plan.fault_ms, plan.think_ms = 4_000, 100
