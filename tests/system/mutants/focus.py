@@ -158,6 +158,7 @@ FOCUSES: Final[dict[str, Focus]] = {
     "hidden-black-hole": _hidden("followers-black-hole"),
     "hidden-stuck-disk": _hidden("idle-stuck-disk"),
     "upgrade": Focus(("upgrade", "kill", "wipe")),
+    "held-upgrade": Focus(("upgrade", "kill"), plan={"holds": True}),
     **directed_core.FOCUSES,
     **directed_clients.FOCUSES,
 }

@@ -91,7 +91,7 @@ class Cluster:
             node: Member(self, node, drifts[(node - 1) % len(drifts)])
             for node in range(1, machines + 1)
         }
-        self.invariants = Invariants(self.history, self.members)
+        self.invariants = Invariants(plan, self.history, self.members)
         self.clients: list[Client] = []
         self.final = EndState()
         self.operator = Operator(self.network)

@@ -11,6 +11,7 @@ import random
 from dataclasses import replace
 from typing import Final
 
+from coord.model.features import SERVING_LEVEL
 from tests.system.sim.engine.kernel import US_PER_MS
 from tests.system.sim.engine.streams import Streams
 from tests.system.sim.plan import (
@@ -86,6 +87,8 @@ LARGE: Final = {
 }
 """Low knob values that make the server use its code for large requests on small ones too."""
 CURRENT_CHANCE: Final = 0.8
+HOLD_CHANCE: Final = 0.4
+"""Among the plans with an upgrade."""
 LARGE_CHANCE: Final = 0.85
 PROGRAM_CHANCE: Final = 0.8
 DROP_CHANCE: Final = 0.25
@@ -123,8 +126,10 @@ came over, so several MB/s on the others would excuse that one for longer than t
 def draw(seed: int) -> Plan:
     """Return the complete plan for a seed."""
     plan = draw_extended(seed)
+    # A stream's name is part of its seed, so renaming one changes the plans that tests record.
     _draw_common(Streams(seed).get("plan/level-2"), plan)
     _draw_history_drops(Streams(seed).get("plan/history"), plan)
+    _draw_hold(Streams(seed).get("plan/hold"), plan)
     _draw_links(Streams(seed).get("plan/links"), plan)
     plan.restarts = Streams(seed).get("plan/restarts").choice(RESTARTS)
     plan.linearizable_reads = Streams(seed).get("plan/reads").random() < LINEARIZABLE_READS_CHANCE
@@ -196,13 +201,15 @@ def draw_extended(seed: int) -> Plan:
 def _draw_common(stream: random.Random, plan: Plan) -> None:
     """Add an observer, accounts and large requests. Each is chosen separately, for most plans.
 
-    Some plans also get a rolling upgrade.
+    Most clusters start at the current feature level. The others start at that of the last release,
+    and are upgraded.
     """
     if stream.random() < OBSERVER_CHANCE:
         plan.observers = 1
         _shorten(plan)
     more: list[Fault] = []
     if stream.random() >= CURRENT_CHANCE:
+        plan.level = SERVING_LEVEL
         # Schedule several upgrade faults, because half of them upgrade only one server.
         for _ in range(3):
             at_ms = stream.randrange(plan.fault_ms // 2)
@@ -227,6 +234,16 @@ def _draw_history_drops(stream: random.Random, plan: Plan) -> None:
         times = (stream.randrange(plan.fault_ms) for _ in range(3))
         drops = (Fault(at_ms, "drop-history", pick=stream.randrange(PICKS)) for at_ms in times)
         plan.faults = tuple(sorted((*plan.faults, *drops), key=lambda fault: fault.at_ms))
+
+
+def _draw_hold(stream: random.Random, plan: Plan) -> None:
+    """Hold the feature level, and try to finalize the upgrade a few times after it has begun."""
+    upgrades = [fault.at_ms for fault in plan.faults if fault.kind == "upgrade"]
+    if upgrades and stream.random() < HOLD_CHANCE:
+        plan.holds = True
+        times = (stream.randrange(upgrades[0], plan.fault_ms) for _ in range(3))
+        requests = (Fault(at_ms, "finalize", pick=stream.randrange(PICKS)) for at_ms in times)
+        plan.faults = tuple(sorted((*plan.faults, *requests), key=lambda fault: fault.at_ms))
 
 
 def _draw_links(stream: random.Random, plan: Plan) -> None:

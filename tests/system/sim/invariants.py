@@ -16,6 +16,7 @@ from coord.raft.violation import require
 from tests.support.raft_invariants import ClusterChecker, Key
 from tests.system.sim.core_rules import CoreRules
 from tests.system.sim.history import Committed, History
+from tests.system.sim.level_rules import LevelRules
 from tests.system.sim.watched import WatchedNode
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from coord.raft import LogSlice
     from coord.store.log.raft_log import RaftLog
     from tests.system.sim.member import Member
+    from tests.system.sim.plan import Plan
 
 
 class DurableView:
@@ -58,11 +60,12 @@ class DurableView:
 class Invariants:
     """Checks all members. A failed check raises InvariantViolation with the invariant's name."""
 
-    def __init__(self, history: History, members: dict[int, Member]) -> None:
+    def __init__(self, plan: Plan, history: History, members: dict[int, Member]) -> None:
         self._history = history
         self._members = members
         self.checker = ClusterChecker(self._durable)
         self.rules = CoreRules()
+        self.levels = LevelRules(plan)
         self.reached: Counter[str] = Counter()
         """Counts of the situations that servers reached (see ``run.SITUATIONS``)."""
         self._terms: set[int] = set()
@@ -126,6 +129,8 @@ class Invariants:
                     self.reached["leader change"] += 1
                 if batch.kind is EntryKind.CONFIG and at > 1:
                     self._note_configuration(Membership.decode(payload))
+                if batch.kind is EntryKind.NORMAL:
+                    self.levels.committed(at, payload)
                 log.append(Committed(at, batch.term, int(batch.kind), payload))
                 self._history.applied_us[at] = now_us
 

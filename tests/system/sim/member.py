@@ -217,6 +217,7 @@ class Member:
             membership=membership,
             initial=digest_of(cluster.initial),
             feature_level=self.version,
+            upgrade_hold=cluster.plan.holds,
             peer=peer,
             client=client,
             observer=self.id > cluster.plan.nodes + cluster.plan.spares,
@@ -264,6 +265,7 @@ class Member:
         settings = NodeSettings(
             raft,
             feature_level=self.version,
+            hold=cluster.plan.holds,
             read_only=cluster.plan.read_only,
             linearizable_reads=cluster.plan.linearizable_reads,
         )

@@ -12,7 +12,7 @@ import json
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
-from coord.model.features import FEATURE_LEVEL
+from coord.model.features import FEATURE_LEVEL, SERVING_LEVEL
 from coord.raft import RaftConfig
 from tests.system.sim.engine.disk import DiskConditions
 from tests.system.sim.engine.network import Conditions
@@ -53,7 +53,7 @@ DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
 MORE_FAULTS: Final = ("tree-lost", "count")
 """Kinds of fault that ``drawing`` adds to some plans. They are drawn from a separate random stream,
 so that they do not alter a seed's choices from FAULTS."""
-ADMIN_FAULTS: Final = ("accounts", "drop-history")
+ADMIN_FAULTS: Final = ("accounts", "drop-history", "finalize")
 """An operator's requests that ``drawing`` adds to some plans."""
 LINK_FAULTS: Final = ("slow-link", "black-hole")
 """Kinds of fault that limit what one server's links carry. ``drawing`` adds them to some plans."""
@@ -236,7 +236,10 @@ class Plan:
     observers: int = 0
     """Additional servers that ask to join as observers."""
     level: int = FEATURE_LEVEL
-    """The highest feature level that the servers' software supports before any upgrade."""
+    """The highest feature level that the servers' software supports before any upgrade. An
+    upgrade installs the version that supports one level more (see ``upgrade``)."""
+    holds: bool = False
+    """Whether servers have the setting ``upgrade.hold``."""
     clients: int = 5
     depth: int = 2
     """The number of requests that a client keeps in flight."""
@@ -290,6 +293,10 @@ class Plan:
     knobs: Knobs = field(default_factory=Knobs)
     network: Conditions = field(default_factory=Conditions)
     disk: DiskConditions = field(default_factory=DiskConditions)
+
+    def __post_init__(self) -> None:
+        if self.level < SERVING_LEVEL:
+            raise ValueError(f"no server runs at feature level {self.level}")
 
 
 def to_dict(plan: Plan) -> dict[str, Any]:

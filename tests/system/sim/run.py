@@ -61,6 +61,8 @@ SITUATIONS: Final = (
     "node added",
     "node promoted",
     "node replaced",
+    "upgrade finalized",
+    "finalization refused",
     "entry of the next version",
     "records of both widths",
     "digests compared",

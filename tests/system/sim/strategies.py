@@ -12,6 +12,7 @@ from typing import Final
 
 from hypothesis import strategies as st
 
+from coord.model.features import FEATURE_LEVEL, SERVING_LEVEL
 from tests.system.sim.drawing import (
     BYTES_PER_S,
     LARGE,
@@ -106,6 +107,8 @@ def plans(draw: st.DrawFn) -> Plan:
         nodes=draw(st.sampled_from((3, 3, 3, 5))),
         spares=draw(st.integers(0, 2)),
         observers=draw(st.integers(0, 1)),
+        level=draw(st.sampled_from((FEATURE_LEVEL, FEATURE_LEVEL, SERVING_LEVEL))),
+        holds=draw(st.booleans()),
         clients=draw(st.integers(2, 5)),
         depth=draw(st.integers(1, 3)),
         library_every=draw(st.integers(0, 3)),

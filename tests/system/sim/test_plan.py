@@ -51,6 +51,7 @@ def test_plan_round_trips_through_json_and_missing_fields_get_defaults(seed: int
     "data",
     [
         {"seed": 1, "weeks": 2},
+        {"seed": 1, "level": 6},
         {"seed": 1, "faults": [{"at_ms": 1, "kind": "meteor"}]},
         {"seed": 1, "faults": [{"at_ms": 1, "kind": "kill", "phase": "of the moon"}]},
         {"seed": 1, "knobs": {"volume": 11}},

@@ -111,6 +111,19 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
             Fault(6_200, "power-all"),
         ),
     },
+    "upgrade finalized": {
+        "seed": 8,
+        "programs": ("ephemerals", "register", "holder"),
+        "holds": True,
+        "fault_ms": 6_000,
+        "faults": (
+            Fault(300, "upgrade", "n3", pick=ONE),
+            # This request is refused, and must not end the hold once all servers are upgraded.
+            Fault(1_300, "finalize", "n3"),
+            Fault(1_800, "upgrade", length_ms=600, pick=ALL),
+            Fault(5_000, "finalize", "follower"),
+        ),
+    },
 }
 """The plans, by the name of the situation that each must reach."""
 

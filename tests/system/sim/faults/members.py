@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from coord.model import requests as rq
+from coord.model.errors import MembershipError
 from coord.model.limits import SECRET_BYTES
 from coord.node.admin.requests import RECONFIGURE
 from coord.protocol.native.client import Reply
@@ -118,6 +119,26 @@ def _upgrade_one(member: Member) -> None:
         member.process.crash()
         member.version += 1
         member.start()
+
+
+def _finalize(strike: Strike) -> None:
+    """Ask the cluster to raise its feature level, as ``coord upgrade finalize`` does."""
+    cluster = strike.cluster
+    levels = cluster.invariants.levels
+
+    def answered(reply: Reply) -> None:
+        if reply.body[0] > cluster.plan.level:
+            cluster.invariants.reached["upgrade finalized"] += 1
+        else:
+            levels.finalizations -= 1
+
+    def refused(reply: Reply) -> None:
+        if reply.code == MembershipError.code:
+            cluster.invariants.reached["finalization refused"] += 1
+            levels.finalizations -= 1
+
+    levels.finalizations += 1
+    cluster.operator.ask(strike.whom().id, rq.FINALIZE_UPGRADE, {}, answered, refused)
 
 
 def _inspect(strike: Strike) -> None:
@@ -237,6 +258,7 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     "demote": _demote,
     "replace": _replace,
     "upgrade": _upgrade,
+    "finalize": _finalize,
     "inspect": _inspect,
     "count": _count,
     "drop-history": _drop_history,
