@@ -174,7 +174,7 @@ def _drop_history(strike: Strike) -> None:
     """Drop the cluster's retained history of changes, or its older part, as an operator would."""
     member = strike.whom()
     node = member.node
-    if node is None or member.process.paused:
+    if node is None or member.process.paused or not node.store.machine.applied_index:
         strike.in_vain = True
     else:
         applied = node.store.machine.applied_index
