@@ -30,6 +30,7 @@ FOCUSES: Final = {
     "second-snapshot-during-install": "late-snapshots",
     "heartbeat-commits-blindly": "divergence",
     "vote-cleared-within-term": "terms",
+    "second-vote-in-a-term": "split-votes",
     "stale-votes-count": "slow-votes",
     "predecessor-term-unchecked": "third-leaders",
     "commit-of-unverified-tail": "probes",

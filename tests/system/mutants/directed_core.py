@@ -38,6 +38,21 @@ _CONSENSUS: Final = {
         is_plain=True,
         plan={"nodes": 3, "fault_ms": 12_000, "disk": LAZY_DISK},
     ),
+    "split-votes": Focus(
+        scripts=((Step("isolate", length_ms=(2_500, 3_000), who="leader"),),),
+        calm_ms=2_500,
+        is_plain=True,
+        # A candidate asks for votes only once its term is durable. With slow disks and almost equal
+        # election timeouts, a second server wins a pre-vote for the same term before then.
+        plan={
+            "nodes": 5,
+            "clients": 1,
+            "patience_ms": 3_000,
+            "fault_ms": 12_000,
+            "disk": SLOW_DISK,
+        },
+        knobs={"election_ticks_max": 24},
+    ),
     "lagging-candidates": Focus(
         scripts=(
             (

@@ -71,7 +71,7 @@ MUTANTS: Final = (
         (0,),
         "the voters that count can sync, also in an idle cluster",
         _TESTS,
-        "if shortage.cause is Cause.DISK:",
+        'if told.get("shortage_cause", told.get("shortage")) == Cause.DISK:',
         "if True:",
         "hidden-stuck-disk",
     ),

@@ -156,6 +156,7 @@ ORDER: Final = (
         _WRITER,
         "        if in_flight[0][0] != applied.seq:\n            return False\n",
         "",
+        "refusals",
     ),
     one(
         "forgotten-on-leader-change",
@@ -231,6 +232,23 @@ MEMBERS: Final = (
         "_Support(0, holds=False)",
         "_Support(self._own.level, holds=False)",
         "half-upgrades",
+    ),
+    one(
+        "hold-ignored",
+        (55,),
+        "a held level rises only on an operator's request",
+        "coord.node.core.features",
+        "is_held = bool(held_by) and not self._is_founding",
+        "is_held = False",
+        "held-upgrade",
+    ),
+    one(
+        "serves-below-its-level",
+        (0,),
+        "a new leader raises a low level before any other command",
+        "coord.node.core.features",
+        "return [commands.raise_feature_level(SERVING_LEVEL)]",
+        "return []",
     ),
 )
 
