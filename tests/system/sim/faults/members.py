@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from coord.model import requests as rq
-from coord.model.features import HISTORY_DROP_LEVEL
+from coord.model.errors import MembershipError
 from coord.model.limits import SECRET_BYTES
 from coord.node.admin.requests import RECONFIGURE
 from coord.protocol.native.client import Reply
@@ -121,6 +121,26 @@ def _upgrade_one(member: Member) -> None:
         member.start()
 
 
+def _finalize(strike: Strike) -> None:
+    """Ask the cluster to raise its feature level, as ``coord upgrade finalize`` does."""
+    cluster = strike.cluster
+    levels = cluster.invariants.levels
+
+    def answered(reply: Reply) -> None:
+        if reply.body[0] > cluster.plan.level:
+            cluster.invariants.reached["upgrade finalized"] += 1
+        else:
+            levels.finalizations -= 1
+
+    def refused(reply: Reply) -> None:
+        if reply.code == MembershipError.code:
+            cluster.invariants.reached["finalization refused"] += 1
+            levels.finalizations -= 1
+
+    levels.finalizations += 1
+    cluster.operator.ask(strike.whom().id, rq.FINALIZE_UPGRADE, {}, answered, refused)
+
+
 def _inspect(strike: Strike) -> None:
     """Send a set of read-only admin requests, each to a random member."""
     sessions = sorted(strike.cluster.history.sessions) or [1]
@@ -154,9 +174,9 @@ def _drop_history(strike: Strike) -> None:
     """Drop the cluster's retained history of changes, or its older part, as an operator would."""
     member = strike.whom()
     node = member.node
-    if node is None or member.process.paused:
+    if node is None or member.process.paused or not node.store.machine.applied_index:
         strike.in_vain = True
-    elif node.store.machine.feature_level >= HISTORY_DROP_LEVEL:
+    else:
         applied = node.store.machine.applied_index
         through = strike.stream.choice((applied, strike.stream.randint(1, applied)))
         member.process.call_soon(lambda: node.history.drop(through, lambda _outcome: None))
@@ -238,6 +258,7 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     "demote": _demote,
     "replace": _replace,
     "upgrade": _upgrade,
+    "finalize": _finalize,
     "inspect": _inspect,
     "count": _count,
     "drop-history": _drop_history,
