@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -10,6 +9,7 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.confirmation import confirm
 from coord.cli.common.context import Target
+from coord.cli.common.sessionless import without_session
 from coord.model.text import listed
 
 if TYPE_CHECKING:
@@ -31,8 +31,9 @@ def finalize_command(target: Target, yes: bool) -> None:
     afterwards, so take a backup first. Every member must be running the new release.
     `coord status` shows the pending level and what it enables.
     """
-    # A server refuses sessions while the level is below the one at which it serves.
-    target = replace(target, session=False)
+    # A server refuses sessions while the level is below the one at which it serves. Only one that
+    # has caught up knows the cluster's level.
+    target = without_session(target, lambda view: bool(view.lag and view.lag.is_caught_up))
     status = context.call(target, lambda client: client.admin.status())
     step = status["pending_upgrade"]
     if step and not yes:
