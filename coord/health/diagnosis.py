@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 from coord.health.caught_up import holding_up_writes
 from coord.health.findings import Diagnosis, Waiting, alarms_of, certificate_remedies, is_or_are
@@ -67,12 +68,32 @@ def require_one_cluster(views: Sequence[NodeView]) -> None:
         raise ConfigError("\n  ".join([found.headline, *found.reasons, *found.advice]))
 
 
+_FROM_OLDER: Final = "docs/operations/maintenance.md#upgrade-from-an-older-release"
+_UPGRADE_OLD: Final = f"upgrade each server that is too old: see {_FROM_OLDER}"
+_UPGRADE_ALL: Final = f"stop all servers, and upgrade them together: see {_FROM_OLDER}"
+
+
 def diagnose(views: Sequence[NodeView], *, believe_links: bool = False) -> Diagnosis:
     """Diagnose the cluster from all status replies.
 
     With ``believe_links``, a member that did not answer can count as up on the evidence of its peer
     connections (``hidden_members``). CLI commands that remove data or members leave this off.
     """
+    found = _diagnose(views, believe_links=believe_links)
+    old = [view.address for view in views if view.cause is Cause.TOO_OLD]
+    if not old:
+        return found
+    state = f"serving, led by server {found.leader}" if found.serving else "state unknown"
+    return replace(
+        found,
+        healthy=False,
+        is_only_degraded=False,
+        headline=f"{state}; the version at {listed(old)} is too old",
+        advice=(_UPGRADE_OLD if found.serving else _UPGRADE_ALL,),
+    )
+
+
+def _diagnose(views: Sequence[NodeView], *, believe_links: bool) -> Diagnosis:
     up = [view for view in views if view.is_up]
     if not up:
         return unreachable(views)

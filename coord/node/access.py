@@ -209,6 +209,10 @@ class NodeAccess:
             excuses_lag=node.disk_guard.excuses_lag,
         )
 
+    def level_refusal(self) -> str:
+        """Why this server refuses sessions at the cluster's feature level, or "" if it does not."""
+        return str(self._node.forwarder.refusal() or "")
+
     def shortage(self) -> Fault:
         """Why this server is out of disk space or over its storage quota, if it is."""
         store = self._node.store

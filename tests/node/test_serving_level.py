@@ -5,12 +5,16 @@ from __future__ import annotations
 import msgpack
 import pytest
 
+from coord.health.diagnosis import diagnose
+from coord.health.status_views import NodeView
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.errors import NotReadyError
 from coord.model.features import SERVING_LEVEL
+from coord.node.access import NodeAccess
 from coord.raft import EntryKind, Index, Member, Membership
 from coord.raft.messages import AppendEntries, TimeoutNow
+from coord.server.http.monitoring.health import readiness
 from tests.support.node.accounts import request
 from tests.support.node.single import Hands, Moved, NoPeers, Peer, create
 from tests.support.node.trio import Server, Trio
@@ -192,6 +196,22 @@ def test_a_follower_names_the_remedy_while_its_leader_holds_an_old_level():
     assert cluster.ask(follower, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500).body == (SERVING_LEVEL,)
     assert cluster.ask(follower, CONNECT).code == 0
     assert_raised_first(follower)
+
+
+def test_a_follower_that_refuses_sessions_is_not_reported_as_healthy():
+    cluster = OldCluster()
+    follower = cluster.second
+
+    def is_reported():
+        status = follower.node.statistics().as_dict()
+        advice = diagnose([NodeView.of_status("a", status)]).advice
+        serving = readiness(NodeAccess(follower.node))[0]
+        return {"run `coord upgrade finalize`" in advice, not serving.is_ok}
+
+    cluster.pass_ms(3_000)
+    assert is_reported() == {True}
+    cluster.ask(follower, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500)
+    assert is_reported() == {False}
 
 
 def test_a_session_of_an_old_cluster_is_resumed_only_once_the_level_has_risen():

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coord.health.status_views import NodeView
+from coord.model.features import SERVING_LEVEL
 from coord.model.text import listed, servers_listed
 
 
@@ -24,7 +25,8 @@ def pending_step(statuses: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
     # Ignore servers below the highest level. They may report a finished increase as pending.
     current = max((it.get("feature_level", 0) for it in statuses), default=0)
     told = [it for it in statuses if it.get("pending_upgrade") and it["feature_level"] == current]
-    if not told:
+    # Without a leader, a level below SERVING_LEVEL needs no action: the next leader raises it.
+    if not told or (current < SERVING_LEVEL and not any(it["leader"] for it in told)):
         return None
     best = max(told, key=lambda it: (it["role"] == "leader", it["applied"]))
     return {"current": current, **best["pending_upgrade"]}
@@ -43,7 +45,11 @@ def describe(step: Mapping[str, Any]) -> tuple[str, str]:
     ]
     first = " and ".join(actions)
     if step["held_by"]:
-        last = "run `coord upgrade finalize` when you no longer need the option of a downgrade"
+        last = "run `coord upgrade finalize`"
+        if step["current"] < SERVING_LEVEL:
+            last += ", because servers of this release refuse sessions until then"
+        else:
+            last += " when you no longer need the option of a downgrade"
         return state, f"{first}, then {last}" if first else last
     last = "rises by itself, which ends the option of a downgrade"
     return state, f"{first}; the level then {last}" if first else f"the level {last}"

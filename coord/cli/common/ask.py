@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import ssl
 import sys
 from collections.abc import Awaitable, Iterable, Sequence
@@ -22,8 +23,10 @@ from coord.model.errors import (
     NoAuthError,
     OperationTimeoutError,
     ProtocolError,
+    UnimplementedError,
 )
-from coord.model.requests import STATUS, Admin, Auth, Request
+from coord.model.features import PREVIOUS_RELEASE
+from coord.model.requests import ACTIVITY, DIAGNOSTICS, STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.tls.failures import TLS_REQUIRED, HandshakeError, is_hang_up
 from coord.tls.stream import dial
@@ -105,6 +108,8 @@ class Channel:
             raise reply.error()
         if not reply.body:
             raise ProtocolError(f"{self.address} sent an empty reply")
+        if op in (STATUS, DIAGNOSTICS, ACTIVITY):
+            _require_supported(reply.body[0].get("status", reply.body[0]).get("version", ""))
         if op == STATUS and reply.body[0].get("login_required") and not anonymous:
             raise _login_error(reply.body[0])
         return reply.body
@@ -216,6 +221,16 @@ async def _open(
     protocol = asyncio.StreamReaderProtocol(reader)
     stream.attach(protocol)
     return reader, asyncio.StreamWriter(stream, protocol, reader, asyncio.get_running_loop())
+
+
+def _require_supported(version: str) -> None:
+    """Raise UnimplementedError for a server whose reports lack fields that the commands need."""
+    if (found := re.match(r"(\d+)\.(\d+)", version)) and (
+        (int(found[1]), int(found[2])) < PREVIOUS_RELEASE
+    ):
+        oldest = ".".join(map(str, PREVIOUS_RELEASE))
+        text = f"it runs {version}, but this command needs {oldest} or later"
+        raise UnimplementedError(text).because(Cause.TOO_OLD)
 
 
 def _login_error(status: dict[str, Any]) -> NoAuthError:

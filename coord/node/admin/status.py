@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
     from coord.node.core.features import FeatureLevels
+    from coord.node.core.forwarding import Forwarder
     from coord.node.core.housekeeping import Housekeeping
     from coord.node.core.leaders import LeaderHistory, Leadership
     from coord.node.core.replacement import MembershipManager
@@ -121,6 +122,8 @@ class NodeStatus:
     pending_upgrade: dict[str, Any] | None = None
     """The feature level that the cluster could be upgraded to, and the members that prevent the
     upgrade. None unless this server supports a higher level than the cluster's."""
+    is_level_too_low: bool = False
+    """Whether this server refuses sessions, because its leader holds an old feature level."""
     shortage: str = ""
     """Why this server's own store has no room for client writes, or "" if it has."""
     writes_refused: str = ""
@@ -174,6 +177,7 @@ class StatusSource(Protocol):
     settings: NodeSettings
     clock: Clock
     driver: Driver
+    forwarder: Forwarder
     gateway: Gateway
     housekeeping: Housekeeping
     ticker: Ticker
@@ -242,6 +246,7 @@ def describe(node: StatusSource) -> NodeStatus:
         leaders=tuple(node.leaders.kept),
         tls=network.get("tls"),
         pending_upgrade=node.features.pending(),
+        is_level_too_low=node.forwarder.refusal() is not None,
         shortage=shortage.text,
         writes_refused=refusal.text,
         shortage_cause=shortage.cause,

@@ -1,4 +1,4 @@
-"""``coord upgrade finalize`` believes only a server that knows the cluster's level."""
+"""The commands during an upgrade, when servers are behind, still joining or too old."""
 
 from __future__ import annotations
 
@@ -49,3 +49,19 @@ def test_a_server_that_waits_to_join_is_skipped(tmp_path):
 
     assert (alone.exit_code, alone.stdout) == (69, "")
     assert both.stdout == f"the cluster is already at feature level {FEATURE_LEVEL}\n"
+
+
+@pytest.mark.slow
+def test_commands_name_a_server_that_is_too_old_for_them(monkeypatch):
+    """They used to crash on the fields that its reports lack."""
+    monkeypatch.setattr("coord.__version__", "0.9.0")
+    with Cluster(1) as cluster:
+        said = {
+            words[0]: CliRunner().invoke(root, [*words, "--hosts", cluster.hosts])
+            for words in (["status"], ["doctor"], ["top", "--count", "1"])
+        }
+
+    for done in said.values():
+        assert done.exit_code
+        assert "it runs 0.9.0, but this command needs" in done.output
+    assert "stop all servers, and upgrade them together" in said["status"].output
