@@ -134,6 +134,10 @@ class NodeAccess:
         """The leader's commit index as of a moment ago, or None if it is unknown."""
         return self._node.lag_meter.earlier_commit()
 
+    def level_refusal(self) -> CoordError | None:
+        """The error that sessions get while the leader keeps the feature level too low, or None."""
+        return self._node.forwarder.refusal()
+
     def leader_history(self) -> Sequence[Leadership]:
         return self._node.leaders.kept
 

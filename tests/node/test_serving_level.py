@@ -9,8 +9,11 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.errors import NotReadyError
 from coord.model.features import SERVING_LEVEL
+from coord.node.access import NodeAccess
 from coord.raft import EntryKind, Index, Member, Membership
 from coord.raft.messages import AppendEntries, TimeoutNow
+from coord.server.http.monitoring.health import readiness
+from coord.server.words.collect import Collector
 from tests.support.node.accounts import request
 from tests.support.node.single import Hands, Moved, NoPeers, Peer, create
 from tests.support.node.trio import Server, Trio
@@ -192,6 +195,21 @@ def test_a_follower_names_the_remedy_while_its_leader_holds_an_old_level():
     assert cluster.ask(follower, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500).body == (SERVING_LEVEL,)
     assert cluster.ask(follower, CONNECT).code == 0
     assert_raised_first(follower)
+
+
+def test_a_follower_is_not_ready_while_it_refuses_sessions():
+    cluster = OldCluster()
+    node = cluster.second.node
+    words = Collector(node, None, "", None, {})
+    cluster.pass_ms(3_000)
+
+    (failed,) = (it for it in readiness(NodeAccess(node)) if not it.is_ok)
+    assert "run `coord upgrade finalize`" in failed.says
+    assert not words.is_serving()
+
+    cluster.ask(cluster.second, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500)
+    assert all(it.is_ok for it in readiness(NodeAccess(node)))
+    assert words.is_serving()
 
 
 def test_a_session_of_an_old_cluster_is_resumed_only_once_the_level_has_risen():

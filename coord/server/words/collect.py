@@ -79,8 +79,10 @@ class Collector:
         """Whether the server is serving in ZooKeeper's sense, which most words require.
 
         It must be caught up with a quorum or be in read-only mode. Its disk must not be stuck,
-        unless the other voters cannot commit without it.
+        unless the other voters cannot commit without it. The feature level must allow sessions.
         """
+        if self._node.level_refusal():
+            return False
         state = self._node.condition()
         is_of_use = self._has_quorum() or self._node.gateway.is_read_only
         return is_of_use and (not state.is_stuck or state.is_needed)

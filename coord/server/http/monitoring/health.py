@@ -79,6 +79,8 @@ def _serving(node: NodeAccess) -> Check:
         return Check("serving", False, "the server is stopping and disconnecting its clients")
     if _is_about_to_stop(node):
         return Check("serving", False, "a stop hook has announced that the server is about to stop")
+    if refusal := node.level_refusal():
+        return Check("serving", False, str(refusal))
     if output.standard(output.STDERR).is_blocked:
         says = "accepting clients, but standard error is blocked: log lines are delayed or dropped"
         return Check("serving", True, says)
