@@ -134,6 +134,10 @@ class NodeAccess:
         """The leader's commit index as of a moment ago, or None if it is unknown."""
         return self._node.lag_meter.earlier_commit()
 
+    def level_refusal(self) -> CoordError | None:
+        """The error that sessions get while the leader keeps the feature level too low, or None."""
+        return self._node.forwarder.refusal()
+
     def leader_history(self) -> Sequence[Leadership]:
         return self._node.leaders.kept
 
@@ -208,10 +212,6 @@ class NodeAccess:
             is_needed=node.disk_guard.is_needed,
             excuses_lag=node.disk_guard.excuses_lag,
         )
-
-    def level_refusal(self) -> str:
-        """Why this server refuses sessions at the cluster's feature level, or "" if it does not."""
-        return str(self._node.forwarder.refusal() or "")
 
     def shortage(self) -> Fault:
         """Why this server is out of disk space or over its storage quota, if it is."""

@@ -15,6 +15,7 @@ from coord.node.access import NodeAccess
 from coord.raft import EntryKind, Index, Member, Membership
 from coord.raft.messages import AppendEntries, TimeoutNow
 from coord.server.http.monitoring.health import readiness
+from coord.server.words.collect import Collector
 from tests.support.node.accounts import request
 from tests.support.node.single import Hands, Moved, NoPeers, Peer, create
 from tests.support.node.trio import Server, Trio
@@ -198,20 +199,24 @@ def test_a_follower_names_the_remedy_while_its_leader_holds_an_old_level():
     assert_raised_first(follower)
 
 
-def test_a_follower_that_refuses_sessions_is_not_reported_as_healthy():
+def test_a_follower_is_not_ready_while_it_refuses_sessions():
     cluster = OldCluster()
-    follower = cluster.second
-
-    def is_reported():
-        status = follower.node.statistics().as_dict()
-        advice = diagnose([NodeView.of_status("a", status)]).advice
-        serving = readiness(NodeAccess(follower.node))[0]
-        return {"run `coord upgrade finalize`" in advice, not serving.is_ok}
-
+    node = cluster.second.node
+    words = Collector(node, None, "", None, {})
     cluster.pass_ms(3_000)
-    assert is_reported() == {True}
-    cluster.ask(follower, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500)
-    assert is_reported() == {False}
+
+    def advice():
+        return diagnose([NodeView.of_status("a", node.statistics().as_dict())]).advice
+
+    assert "run `coord upgrade finalize`" in advice()
+    (failed,) = (it for it in readiness(NodeAccess(node)) if not it.is_ok)
+    assert "run `coord upgrade finalize`" in failed.says
+    assert not words.is_serving()
+
+    cluster.ask(cluster.second, rq.Admin(rq.FINALIZE_UPGRADE, {}), 500)
+    assert all(it.is_ok for it in readiness(NodeAccess(node)))
+    assert words.is_serving()
+    assert "run `coord upgrade finalize`" not in advice()
 
 
 def test_a_session_of_an_old_cluster_is_resumed_only_once_the_level_has_risen():
