@@ -8,8 +8,8 @@ from coord.model import requests as rq
 from coord.model.acl import ADMIN, ALL, READ, Acl
 from coord.server.http.api import deletes
 from coord.server.http.backend.local_client import Caller
+from tests.server.http.api.app_tree import PATHS, PRIVATE, made, values, write
 from tests.server.http.api.conftest import BOB
-from tests.server.http.api.test_revert import PATHS, PRIVATE, made, values, write
 from tests.support.node.single import create, put
 
 

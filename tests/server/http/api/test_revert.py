@@ -13,43 +13,21 @@ from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
 from coord.node.gateway.auth.audit import Audit
-from coord.node.gateway.auth.identity import digest_of
 from coord.node.view import subtree_history
 from coord.revert import writes
 from coord.server.http.api import revert
 from coord.server.http.backend.local_client import Caller
+from tests.server.http.api.app_tree import PATHS, PRIVATE, made, values, write
 from tests.server.http.api.conftest import ANN, BOB
 from tests.support.node.accounts import REQUIRED, change, logged_in
 from tests.support.node.audit import Records
 from tests.support.node.single import create, put
 from tests.support.polling import until
 
-PRIVATE = (Acl(ALL, "digest", digest_of("ann:secret")),)
-PATHS = ("/app", "/app/a", "/app/b", "/app/b/c")
-
-
-def write(api, *requests, credential=b"ann:secret"):
-    """One revision for each request, all in one new session. Returns the last revision."""
-    client = logged_in(api.single, credential)
-    for request in requests:
-        assert client.call(request).code == 0, request
-    return api.single.node.reader.revision
-
-
-def made(api, **more):
-    """Create PATHS, each with its path as its value."""
-    return write(api, *(create(it, it.encode()) for it in PATHS), **more)
-
 
 def deletes(*paths):
     """One request for each path."""
     return [rq.Delete(it, -1) for it in paths]
-
-
-def values(api):
-    """The values of /app and its descendants, by path."""
-    reader = api.single.node.reader
-    return {path: reader.get(path)[0] for path, _ in reader.look("/app", "", 1_000)[0]}
 
 
 async def previewed(api, revision, path="/app", **more):

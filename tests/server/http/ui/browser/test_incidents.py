@@ -12,7 +12,7 @@ from coord_client.discovery import Instance
 from coord_client.sync import connect
 from tests.server.http.ui.browser.rows import set_hidden
 from tests.server.http.ui.browser.signing_in import sign_in
-from tests.server.http.ui.browser.test_views import ask, panel
+from tests.server.http.ui.browser.views import ask, panel
 
 
 @pytest.fixture

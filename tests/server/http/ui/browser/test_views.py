@@ -2,44 +2,20 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import re
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import parse_qs, urlsplit
 
 from coord.app.leaders_file import LEADERS_FILE
 from coord_client import CreateMode
 from coord_client.discovery import Instance, drain
 from coord_client.sync import SyncClient, connect
+from tests.server.http.ui.browser.views import ask, panel
 from tests.support.polling import wait_until
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Locator, Page
-
     from tests.server.http.ui.browser.conftest import PageCluster, Tab
-
-
-def ask(
-    cluster: PageCluster, method: str, path: str, session: str = "", **body: Any
-) -> dict[str, Any]:
-    """A change, through node 1's API."""
-    connection = http.client.HTTPConnection(cluster.http[1], timeout=30)
-    headers = {"Content-Type": "application/json", "Coord-Session": session}
-    if not session:
-        del headers["Coord-Session"]
-    connection.request(method, path, json.dumps(body), headers)
-    answer = connection.getresponse()
-    told: dict[str, Any] = json.load(answer)
-    connection.close()
-    assert answer.status < 300, told
-    return told
-
-
-def panel(page: Page, name: str) -> Locator:
-    """A panel of a view."""
-    return page.locator(".panel").filter(has=page.get_by_role("heading", name=name, exact=True))
 
 
 def test_a_session_view_shows_ephemerals_and_watches_and_then_why_it_ended(
