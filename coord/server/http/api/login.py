@@ -46,6 +46,9 @@ async def sign_in(call: Call) -> web.StreamResponse:
         raise BadArgumentsError(f"user and password must fit in {_PASSWORD_BYTES_MAX} bytes")
     identities = await call.services.authentication.verify(call.request, Auth("digest", credential))
     note_caller(call.request, identities, user)
+    # A browser has one login for all its tabs, whose feeds must not outlive it.
+    if "Origin" in call.request.headers:
+        call.services.logins.forget(call.request)
     token, login = call.services.logins.begin(identities)
     response = _login_response(call, login)
     response.set_cookie(

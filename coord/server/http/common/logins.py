@@ -81,11 +81,16 @@ class Logins:
         return token, login
 
     def end(self, request: web.Request) -> None:
-        """End the cookie's login, if any. Raises AuthFailedError if the CSRF token is wrong."""
+        """End the request's logins, if any. Raises AuthFailedError if the CSRF token is wrong."""
         login = self._known(request)
         if login is not None:
             _require_own_page(request, login)
-            del self._by_token[self._token(request)]
+        self.forget(request)
+
+    def forget(self, request: web.Request) -> None:
+        """End the login of each cookie that the request has."""
+        for token in _tokens(request):
+            self._by_token.pop(token, None)
 
     def of(self, request: web.Request) -> Login | None:
         """The login of the request's cookie, or None.
@@ -99,32 +104,31 @@ class Logins:
             if cookie_name(request) not in request.cookies:
                 return None
             raise AuthFailedError("the login has expired: sign in again, or send no cookie")
-        # A login that ``_token`` finds needs its CSRF token even if ``request.cookies`` misses it.
+        # A login needs its CSRF token even if ``request.cookies`` misses its cookie.
         _require_own_page(request, login)
         return login
 
-    def _token(self, request: web.Request) -> str:
-        """Return the login cookie's token, preferring a token that this server issued.
-
-        A browser also sends the cookies of the host's other ports, and of "/" to a path prefix. The
-        latter have the same name, so ``request.cookies`` would keep only the wrong one.
-        """
-        pairs = (it.strip().partition("=") for it in request.headers.get("Cookie", "").split(";"))
-        tokens = [token for name, _, token in pairs if name.startswith(COOKIE)]
-        # A browser sends the oldest cookie first.
-        known = (it for it in reversed(tokens) if it in self._by_token)
-        return next(known, request.cookies.get(COOKIE, ""))
-
     def _known(self, request: web.Request) -> Login | None:
-        token = self._token(request)
-        login = self._by_token.get(token)
-        if login is not None and (
-            login.deadline_ms <= self._clock.monotonic_ms()
-            or not self._is_current(login.identities)
-        ):
-            del self._by_token[token]
-            return None
-        return login
+        """The first of the request's logins that has not ended."""
+        for token in _tokens(request):
+            if login := self._by_token.get(token):
+                is_due = login.deadline_ms <= self._clock.monotonic_ms()
+                if not is_due and self._is_current(login.identities):
+                    return login
+                del self._by_token[token]
+        return None
+
+
+def _tokens(request: web.Request) -> list[str]:
+    """The tokens of the request's login cookies. A browser sends longer cookie paths first.
+
+    It also sends the cookies of the host's other ports, and of "/" to a path prefix. The latter
+    have the same name, so ``request.cookies`` keeps only one of them. But only that parser removes
+    the quotes that a script may have added.
+    """
+    pairs = (it.strip().partition("=") for it in request.headers.get("Cookie", "").split(";"))
+    tokens = [token for name, _, token in pairs if name.startswith(COOKIE)]
+    return [*tokens, request.cookies.get(COOKIE, "")]
 
 
 def _require_own_page(request: web.Request, login: Login) -> None:

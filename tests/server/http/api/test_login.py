@@ -84,6 +84,36 @@ async def test_the_cookie_of_a_page_is_named_after_its_port(api: Api) -> None:
     assert (await api.refused("DELETE", "/v1/nodes/x", headers=stale)).status == 401
 
 
+async def test_a_browser_that_signs_in_again_ends_its_former_login(api: Api) -> None:
+    """Other tabs kept their feeds under the former login, even after the sign-out. A script may
+    still have requests under way with its former cookie."""
+    former = (await sign_in(api))["headers"]
+    await api.post("/v1/login", ANN, headers=former)
+    page = {**former, "Origin": "http://localhost:8001", "Sec-Fetch-Site": "same-origin"}
+    await api.refused("POST", "/v1/login", {**ANN, "user": ""}, headers=page)
+    assert (await api.get("/v1/login", headers=former))["user"] == "ann"
+    await api.post("/v1/login", {**ANN, "user": "bob"}, headers=page)
+    assert (await api.get("/v1/login", headers=former))["user"] is None
+
+
+async def test_signing_out_ends_the_logins_of_all_cookies_that_the_browser_sends(api: Api) -> None:
+    """With a second cookie, as from a proxy's path prefix, the page stayed signed in."""
+    logins = [await sign_in(api), await sign_in(api, user="bob")]
+    both = {"Cookie": "; ".join(it["headers"]["Cookie"] for it in logins)}
+    csrf = (await api.get("/v1/login", headers=both))["csrf"]
+    assert (
+        await api.ask("DELETE", "/v1/login", headers={**both, "Coord-Csrf": csrf})
+    ).status == 200
+    assert (await api.get("/v1/login", headers=both))["user"] is None
+
+
+async def test_of_two_logins_that_of_the_longer_cookie_path_counts(api: Api) -> None:
+    """A browser sends that cookie first."""
+    logins = [await sign_in(api), await sign_in(api, user="bob")]
+    both = {"Cookie": "; ".join(it["headers"]["Cookie"] for it in logins)}
+    assert (await api.get("/v1/login", headers=both))["user"] == "ann"
+
+
 async def test_logout_requires_the_csrf_token_and_is_refused_from_other_sites(api: Api) -> None:
     cookie = (await sign_in(api))["headers"]
     assert (await api.refused("DELETE", "/v1/login", headers=cookie)).status == 401
