@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 ANSWER_S: Final = 10.0
 """The request timeout. A write that times out may still be applied."""
+NO_QUORUM: Final = "this server has no quorum: read with level=stale, or try another server"
+"""The web UI's api.js removes the advice on the read level."""
 
 Push = StreamPush | CancelledPush
 SHARED_BYTES_MAX: Final = 2 * KIB
@@ -271,9 +273,7 @@ class Caller:
         """
         if self._gateway.is_cut_off:
             self._gateway.note_refused(self.conn)
-            raise NotReadyError(
-                "this server has no quorum: read with level=stale, or try another server"
-            )
+            raise NotReadyError(NO_QUORUM)
         if self.conn.phase is Phase.ATTACHED:
             return
         if self._attaching is None:

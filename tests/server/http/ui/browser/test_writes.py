@@ -7,6 +7,7 @@ import pytest
 from coord.model.acl import ALL, Acl
 from coord.model.limits import DATA_BYTES_MAX
 from coord.node.gateway.auth.identity import digest_of
+from coord.server.http.backend.local_client import NO_QUORUM
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
 from tests.server.http.ui.browser.signing_in import sign_in
 
@@ -227,9 +228,8 @@ def test_after_a_lost_reply_delete_and_restore_show_what_is_left_to_do(user, cli
 
 
 def test_only_a_refusal_by_the_server_rules_out_that_a_write_was_applied(user, client):
-    detail = "this server has no quorum: read with level=stale, or try another server"
     replies = [
-        {"status": 503, "json": {"detail": detail, "definite": True}},
+        {"status": 503, "json": {"detail": NO_QUORUM, "definite": True}},
         {"status": 504, "json": {"detail": "timed out", "definite": False}},
         {"status": 502, "body": "<h1>Bad Gateway</h1>"},
     ]

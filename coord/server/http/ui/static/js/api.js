@@ -37,7 +37,6 @@ export async function ask(method, path, options = {}) {
   } catch (error) {
     if (isWrite && error instanceof Problem && !isOutcomeKnown(error)) {
       error.isUnknown = true;
-      error.message = error.message.replace("; the outcome is unknown", "");
       addSentence(error, UNKNOWN);
     }
     throw error;
