@@ -1,4 +1,5 @@
 """Tells the web UI which changes a signed-in user may make, so that it can hide the others.
+It also tells which znodes the user may read, so that the UI can clear the values of the others.
 
 The route belongs to the UI and is not part of the API. Each write is still checked on its own.
 """
@@ -9,10 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
+from coord.model.acl import READ
 from coord.model.errors import BadArgumentsError
 from coord.model.paths import check_path
 from coord.model.steps import Steps
-from coord.server.http.common.schemas import PATH, TEXT, array, obj
+from coord.server.http.common.schemas import FLAG, PATH, TEXT, array, obj
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
@@ -28,16 +30,17 @@ async def actions(call: Call) -> web.StreamResponse:
     if len(paths) > PATHS_MAX:
         raise BadArgumentsError(f"path can be given at most {PATHS_MAX} times")
 
-    def decide(view: View) -> Steps[list[list[str]]]:
-        found = []
+    def decide(view: View) -> Steps[dict[str, object]]:
+        found, readable = [], []
         for path in paths:
             check_path(path)
             found.append((yield from view.actions(path)))
+            readable.append(bool((yield from view.permissions(path)) & READ))
             yield
-        return found
+        return {"actions": found, "readable": readable}
 
     async with call.caller() as caller:
-        return answer({"actions": await call.read(caller, decide)})
+        return answer(await call.read(caller, decide))
 
 
 ENDPOINT: Final = Endpoint(
@@ -45,6 +48,6 @@ ENDPOINT: Final = Endpoint(
     "/page/actions",
     actions,
     "List the changes that the caller may make at some paths",
-    obj({"actions": array(array(TEXT))}),
+    obj({"actions": array(array(TEXT)), "readable": array(FLAG)}),
     query={"path": array(PATH)},
 )

@@ -1,4 +1,4 @@
-// Asks the server which changes the user may make, so that the UI offers only those.
+// Asks the server what the user may change and read, so that the UI offers and shows only that.
 
 import { app } from "/page/js/app.js";
 
@@ -6,6 +6,7 @@ import { app } from "/page/js/app.js";
 const PATHS_MAX = 100;
 /** Proxies commonly refuse a request line of more than 8 KiB. */
 const ADDRESS_MAX = 6000;
+const RECHECK_MS = 3000;
 const ALL = ["edit", "edit_acl", "create", "delete", "create_children", "delete_children", "edit_below", "copy"];
 
 export const mayRestore = (actions) => actions.some((it) => ["edit", "edit_acl", "create"].includes(it));
@@ -17,12 +18,39 @@ export const mayChangeSubtree = (actions) => actions.some((it) => it !== "copy" 
  */
 export async function readActions(paths, visit) {
   const found = [];
-  while (found.length < paths.length) {
-    let length = 0;
-    const fits = (path, at) => (length += `&${new URLSearchParams({ path })}`.length) <= ADDRESS_MAX || !at;
-    const some = paths.slice(found.length, found.length + PATHS_MAX).filter(fits);
+  for (const some of batches(paths)) {
     const reply = app.isSignedIn ? await visit.get("/page/actions", { path: some }).catch(() => null) : null;
     found.push(...(reply?.actions ?? some.map(() => ALL)));
   }
   return found;
+}
+
+/**
+ * Resolves once the user may no longer read one of `paths()`. The feed does not cover a subtree, so
+ * this asks the server, but only after the revision has changed or paths were added.
+ */
+export async function untilUnreadable(paths, visit) {
+  let checked = null;
+  for (;;) {
+    await visit.sleep(RECHECK_MS);
+    const shown = paths();
+    const state = `${app.pulse?.revision} ${shown.length}`;
+    if (state === checked) continue;
+    try {
+      for (const path of batches(shown)) if ((await visit.get("/page/actions", { path })).readable.includes(false)) return;
+      checked = state;
+    } catch {
+      // The next round asks again.
+    }
+  }
+}
+
+function* batches(paths) {
+  for (let start = 0; start < paths.length; ) {
+    let length = 0;
+    const fits = (path, at) => (length += `&${new URLSearchParams({ path })}`.length) <= ADDRESS_MAX || !at;
+    const some = paths.slice(start, start + PATHS_MAX).filter(fits);
+    start += some.length;
+    yield some;
+  }
 }

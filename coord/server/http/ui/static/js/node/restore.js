@@ -1,6 +1,7 @@
 // The dialog for restoring, copying or loading an export. It previews the changes and applies exactly
 // those.
 
+import { untilUnreadable } from "/page/js/actions.js";
 import { addSentence } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { problemBox } from "/page/js/controls.js";
@@ -188,6 +189,18 @@ class RestoreDialog {
     this.button.textContent = this.words.action + (exposes || plan.locked_out.count ? " anyway" : "");
     const exposures = plan.exposures.map((exposure) => this.exposure(exposure));
     this.draw(summary(plan, { ...wanted, file: this.file }), exposures, this.warnings(plan), changeList(plan));
+    untilUnreadable(() => this.quoted(plan), visit).then(() => this.preview());
+  }
+
+  /** The paths of the znodes whose present or past values a preview shows. */
+  quoted({ changes }) {
+    const { source } = this.wanted;
+    const origin = (path) => (source ? source + path.slice(this.path.length) : path);
+    const paths = changes.flatMap(({ path, current, target }) => [
+      current?.value && path,
+      target?.value && !this.file && origin(path),
+    ]);
+    return [...new Set(paths.filter(Boolean))];
   }
 
   drawFailure(problem) {
@@ -273,6 +286,7 @@ class RestoreDialog {
     this.draw(h("p.muted", { "aria-busy": "true" }, "Writing… Closing this dialog does not stop it."));
     const body = this.shown;
     this.shown = null;
+    this.visit.cancel("preview");
     let undo;
     try {
       ({ undo } = await this.send(body));

@@ -1,6 +1,7 @@
 // The Search tab: the znodes in a subtree whose path or value contains a text.
 
-import { nodeAddress } from "/page/js/app.js";
+import { untilUnreadable } from "/page/js/actions.js";
+import { app, nodeAddress } from "/page/js/app.js";
 import { segments } from "/page/js/controls.js";
 import { append, h, keep } from "/page/js/dom.js";
 import { counted, shownName } from "/page/js/format.js";
@@ -47,6 +48,20 @@ export class SearchTab extends ScanTab {
     );
   }
 
+  draw(body, path, visit) {
+    const isReturn = visit !== this.visit;
+    super.draw(body, path, visit);
+    if (isReturn && app.asOf === null) this.guardValues();
+  }
+
+  /** Searches again whenever a value on display has become unreadable. */
+  async guardValues() {
+    const visit = this.visit.begin("readable");
+    await untilUnreadable(() => [...this.quoted], visit);
+    this.start(this.wanted);
+    this.guardValues();
+  }
+
   onSubtree() {
     this.start(null);
   }
@@ -58,6 +73,8 @@ export class SearchTab extends ScanTab {
 
   clear() {
     this.list = h("ol.matches", { "aria-label": "Matches" });
+    /** The paths of the matches that show a part of their value. */
+    this.quoted = [];
     this.scanned = 0;
     this.cutShort = 0;
     this.pauseAt = BATCH;
@@ -66,6 +83,7 @@ export class SearchTab extends ScanTab {
   add(page) {
     this.scanned += page.looked_at;
     this.cutShort += page.cut_short;
+    for (const { path, excerpt } of page.found) if (excerpt) this.quoted.push(path);
     append(this.list, page.found.map((found) => this.row(found)));
     if (this.list.children.length < this.pauseAt) return false;
     this.pauseAt = this.list.children.length + BATCH;

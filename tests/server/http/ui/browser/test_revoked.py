@@ -1,0 +1,46 @@
+"""Values below the selected znode are cleared when their ACLs no longer let the user read them."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.acl import ALL, Acl
+from coord_client import digest_id
+from tests.server.http.ui.browser.signing_in import sign_in
+
+BOBS = [Acl(ALL, "digest", digest_id("bob", "hidden"))]
+
+
+def wait_until_cleared(page):
+    page.wait_for_function("() => !document.body.textContent.includes('hunter2')")
+
+
+def test_search_results_lose_a_value_that_has_become_unreadable(new_tab, client):
+    client.create("/revoked-found/deep/key", b"hunter2", make_parents=True)
+    client.create("/revoked-found/deep/plain", b"hunter3")
+    page = new_tab().open("#/tree/revoked-found?tab=search")
+    page.get_by_label("Text to find").fill("hunter")
+    page.keyboard.press("Enter")
+    page.get_by_text("hunter2").wait_for()
+    client.set_acl("/revoked-found/deep/key", BOBS)
+    wait_until_cleared(page)
+    page.get_by_text("hunter3").wait_for()
+
+
+@pytest.mark.parametrize("action", ["Restore", "Copy"])
+def test_a_preview_loses_a_value_that_has_become_unreadable(new_tab, client, action):
+    root = f"/revoked-{action}"
+    client.create(f"{root}/deep/key", b"older", make_parents=True)
+    before = client.sync()
+    client.set(f"{root}/deep/key", b"hunter2")
+    query = f"?at={before}" if action == "Restore" else ""
+    page = new_tab(errors_allowed=True).open(f"#/tree{root}{query}")
+    sign_in(page)
+    page.get_by_role("button", name=action, exact=True).click()
+    dialog = page.get_by_role("dialog")
+    if action == "Copy":
+        dialog.get_by_role("button", name="Preview").click()
+    dialog.get_by_text("hunter2").wait_for()
+    client.set_acl(f"{root}/deep/key", BOBS)
+    wait_until_cleared(page)
+    dialog.get_by_role("button", name="Leave it out").wait_for()
