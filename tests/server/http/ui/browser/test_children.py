@@ -80,7 +80,8 @@ def test_values_are_shown_as_text_and_kept_current(tab, client):
     assert "db-2" not in listed(page).inner_html()
 
 
-def test_signing_out_hides_values_without_waiting_for_the_server(tab, client):
+def test_signing_out_hides_values_without_waiting_for_the_server(new_tab, client):
+    tab = new_tab(errors_allowed=True)
     client.create("/concealed/key", b"hush", make_parents=True)
     client.set_acl("/concealed/key", [Acl(31, "digest", ANN)])
     page = tab.open("#/tree/concealed")
@@ -92,6 +93,8 @@ def test_signing_out_hides_values_without_waiting_for_the_server(tab, client):
     page.get_by_title("Sign out").click()
     page.get_by_role("button", name="Sign in", exact=True).wait_for()
     assert "hush" not in page.content()
+    # The server refuses a request in ann's name that the sign-out overtakes.
+    assert all("status of 401" in error for error in tab.errors)
 
 
 def test_a_preview_that_a_lagging_server_withheld_is_read_again(tab, client):

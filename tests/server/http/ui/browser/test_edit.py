@@ -27,8 +27,11 @@ def test_nothing_can_be_changed_without_signing_in(tab: Tab, client: SyncClient)
         assert page.get_by_role("button", name=name, exact=True).count() == 0
 
 
-def test_a_signed_in_user_creates_edits_and_deletes_a_znode(tab: Tab, client: SyncClient) -> None:
+def test_a_signed_in_user_creates_edits_and_deletes_a_znode(
+    new_tab: OpenTab, client: SyncClient
+) -> None:
     client.create("/edit")
+    tab = new_tab(errors_allowed=True)
     page = tab.open("#/tree/edit")
     sign_in(page)
 
@@ -55,8 +58,11 @@ def test_a_signed_in_user_creates_edits_and_deletes_a_znode(tab: Tab, client: Sy
     page.wait_for_url(re.compile("#/tree/edit$"))
     assert client.exists("/edit/<i>made & kept") is None
 
+    assert not tab.errors
     page.get_by_role("button", name=re.compile("ann")).click()
     page.get_by_role("button", name="Sign in to change").wait_for()
+    # The server refuses a request in ann's name that the sign-out overtakes.
+    assert all("status of 401" in error for error in tab.errors)
 
 
 def test_a_concurrent_change_is_shown_and_overwritten_only_on_confirmation(
