@@ -40,7 +40,9 @@ def test_with_100000_children_few_rows_are_rendered_and_the_last_updates_live(
 
     page.get_by_role("tree").press("End")
     page.get_by_role("treeitem", selected=True, name=re.compile("^zookeeper")).wait_for()
-    page.get_by_role("tree").press("PageUp")
+    # Earlier tests have left any number of znodes between /many and the end.
+    for _ in range(sum(name > "many" for name in client.children("/"))):
+        page.get_by_role("tree").press("ArrowUp")
     row(page, f"n-{MANY - 1:06d}").wait_for()
     assert rows(page).count() < 100
 
