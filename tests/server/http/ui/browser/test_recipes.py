@@ -168,6 +168,16 @@ def test_dead_letters_requeued_by_two_users_become_one_item_each(visit, root):
     assert queue.size() == 2
 
 
+def test_a_dead_letter_that_has_become_unreadable_leaves_the_dialog(visit, root):
+    failed_queue(root, "/app/mail", b"hunter2")
+    page = visit("operator")
+    press(page, "Review the dead letters of /app/mail")
+    page.get_by_text("hunter2").wait_for()
+    [name] = root.children("/app/mail/dead")
+    root.set_acl(f"/app/mail/dead/{name}", [Acl(31, "digest", digest_of("root:toor"))])
+    page.get_by_text("No dead letters that you may read.").wait_for()
+
+
 def test_many_dead_letters_are_shown_in_pages(visit, root):
     failed_queue(root, "/app/mail", b"")
     txn = root.transaction()

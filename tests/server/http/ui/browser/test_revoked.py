@@ -1,4 +1,4 @@
-"""Values below the selected znode are cleared when their ACLs no longer let the user read them."""
+"""Search results and dialogs lose the values that an ACL no longer lets the user read."""
 
 from __future__ import annotations
 
@@ -44,3 +44,19 @@ def test_a_preview_loses_a_value_that_has_become_unreadable(new_tab, client, act
     client.set_acl(f"{root}/deep/key", BOBS)
     wait_until_cleared(page)
     dialog.get_by_role("button", name="Leave it out").wait_for()
+
+
+def test_an_editor_keeps_its_draft_but_loses_another_change_that_has_become_unreadable(
+    new_tab, client
+):
+    client.create("/revoked-edit")
+    page = new_tab(errors_allowed=True).open("#/tree/revoked-edit")
+    sign_in(page)
+    page.get_by_role("button", name="Edit", exact=True).click()
+    page.get_by_role("textbox", name="Value").fill("draft")
+    client.set("/revoked-edit", b"hunter2")
+    page.get_by_role("button", name="Save").click()
+    page.get_by_role("dialog").get_by_text("hunter2").wait_for()
+    client.set_acl("/revoked-edit", BOBS)
+    wait_until_cleared(page)
+    assert page.get_by_role("textbox", name="Value").input_value() == "draft"

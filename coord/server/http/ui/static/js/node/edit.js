@@ -1,6 +1,7 @@
 // The dialog that edits a value. A save is conditional on the version that was edited, so it cannot
 // silently overwrite another client's write.
 
+import { untilUnreadable } from "/page/js/actions.js";
 import { app, toast } from "/page/js/app.js";
 import { openDialog, withRemedies } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
@@ -23,6 +24,9 @@ export async function askEdit(node, visit) {
   };
   const value = new ValueField(bytes);
   const theirs = h("section.theirs", { hidden: true, "aria-label": "The other change" });
+  const hideChange = () => {
+    replace(theirs).hidden = true;
+  };
   let seen = node;
   /** The values of the saves whose outcome is unknown. */
   const unconfirmed = [];
@@ -70,6 +74,7 @@ export async function askEdit(node, visit) {
         return isEqual(edited, bytesOf(now)) ? now : save(edited, dialogVisit);
       }
       await showChange(theirs, node, now);
+      untilUnreadable(() => [node.path], dialogVisit.begin("theirs")).then(hideChange);
       throw conflict(seen, now, () => {
         seen = now;
         button.focus();
@@ -77,9 +82,7 @@ export async function askEdit(node, visit) {
     }
   };
   // The draft stays, but the new login may not be allowed to read the other change.
-  listen("login", () => {
-    replace(theirs).hidden = true;
-  });
+  listen("login", hideChange);
   value.onBreak = (isBroken) => {
     button.textContent = isBroken ? "Save anyway" : "Save";
   };

@@ -1,6 +1,6 @@
 // The panel of work queues, and the dialog that requeues their dead letters.
 
-import { readActions } from "/page/js/actions.js";
+import { readActions, untilUnreadable } from "/page/js/actions.js";
 import { app, toast } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
 import { openDialog } from "/page/js/dialogs.js";
@@ -73,6 +73,7 @@ class Letters {
       this.button.hidden = !app.isSignedIn || !dead.includes("delete_children") || !items.includes("create_children");
       this.page = { ...(await visit.get(this.url, { limit: LETTERS_A_PAGE, after })), after };
       this.draw();
+      untilUnreadable(() => this.page.letters.map(({ name }) => this.pathOf(name)), visit).then(() => this.load(after));
     } catch (problem) {
       this.page = { letters: [], after };
       patch(this.list, problemBox(problem, () => this.load(after)));
@@ -125,9 +126,13 @@ class Letters {
     );
   }
 
+  pathOf(name) {
+    return join(this.path, `dead/${name}`);
+  }
+
   /** Links to the letter's znode. */
   link({ name, id }) {
-    const href = address("tree", join(this.path, `dead/${name}`));
+    const href = address("tree", this.pathOf(name));
     return h("a.link.mono", { href, onclick: () => this.dialog.close() }, id);
   }
 
