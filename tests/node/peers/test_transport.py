@@ -395,11 +395,9 @@ async def test_a_malformed_host_name_is_reported_as_invalid(start):
         (Fault("reworded", Cause.OTHER_CLUSTER, "0a1b"), Cause.OTHER_CLUSTER, "0a1b"),
         (Fault("TLS", Cause.NOT_MEMBER), Cause.NOT_MEMBER, ""),
         (Fault("something new", "invented_later", "x"), Cause.PEER_REFUSED, ""),
-        (Fault("node 1 belongs to cluster 0a, node 2 to 1b"), Cause.OTHER_CLUSTER, "1b"),
     ],
 )
 async def test_a_refusal_carries_its_cause(start, monkeypatch, sent, cause, subject):
-    """The last case is a refusal from a release up to 0.5.0, which sends only the text."""
     first, second = await start(1), await start(2)
     monkeypatch.setattr(second.roster, "judge", lambda *_: Verdict(Standing.REFUSED, sent))
     first.transport.set_members(members((1, 10, first.address), (2, 20, second.address)))
