@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from coord.model import requests as rq
 from coord.model.causes import Fault
 from coord.node.admin.search import search_page
-from coord.node.admin.status import NodeStatus, write_refusal
+from coord.node.admin.status import NodeStatus, why_no_leader, write_refusal
 from coord.node.core.leaders import REASONS as ELECTION_REASONS
 from coord.raft import Role
 from coord.store.log.log_writer import MeasuredLogWriter
@@ -19,7 +19,7 @@ from coord.store.tables.sessions import SessionRow
 from coord.store.tables.tree_metadata import FIRST_HISTORY
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
     from coord.health.lag import Lag
     from coord.health.reports import ProcessDiagnostics, Usage
@@ -138,9 +138,9 @@ class NodeAccess:
         return self._node.leaders.kept
 
     def ask_status(
-        self, conn: Connection, peer: NodeId, done: Callable[[list[Any] | CoordError], None]
+        self, conn: Connection | None, peer: NodeId, done: Callable[[list[Any] | CoordError], None]
     ) -> None:
-        """Request a peer's status on behalf of a connection. Raises LimitError."""
+        """Request a peer's status, on behalf of a connection if one is given. Raises LimitError."""
         self._node.calls.ask(conn, peer, rq.Admin(rq.STATUS, {}), done)
 
     # --- tree and sessions ----------------------------------------------------------------------
@@ -192,6 +192,11 @@ class NodeAccess:
 
     def statistics(self) -> NodeStatus:
         return self._node.statistics()
+
+    def why_no_leader(self, silent: Collection[int]) -> str:
+        """Empty if a leader is known. ``silent`` lists connected members that do not respond."""
+        faults = tuple(self.settings.network_status().get("link_faults", ()))
+        return why_no_leader(self._node, faults, silent)
 
     def condition(self) -> Condition:
         node = self._node

@@ -22,7 +22,7 @@ Done = Callable[[list[Any] | CoordError], None]
 
 
 class _Call(NamedTuple):
-    conn: Connection
+    conn: Connection | None
     member: NodeId
     as_leader: bool
     done: Done
@@ -40,7 +40,7 @@ class PeerCalls:
 
     def ask(
         self,
-        conn: Connection,
+        conn: Connection | None,
         member: NodeId,
         request: rq.Admin,
         done: Done,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -211,7 +212,7 @@ def describe(node: StatusSource) -> NodeStatus:
         role=raft.role.value,
         term=int(raft.term),
         leader=int(raft.live_leader),
-        why_no_leader=_why_no_leader(node, faults),
+        why_no_leader=why_no_leader(node, faults),
         commit=int(raft.commit),
         applied=machine.applied_index,
         applied_term=int(machine.applied_term),
@@ -317,14 +318,16 @@ def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, 
     )
 
 
-def _why_no_leader(node: StatusSource, faults: tuple[LinkFault, ...]) -> str:
+def why_no_leader(
+    node: StatusSource, faults: tuple[LinkFault, ...], silent: Collection[int] = ()
+) -> str:
     raft = node.raft
     if raft.live_leader != NO_NODE:
         return ""
     if not raft.membership.members:
         return "this server is not a member yet: it has no data, and no leader has added it"
     voters = [m.id for m in raft.membership.members if m.role is MemberRole.VOTER]
-    reached = [voter for voter in voters if voter == node.id or node.is_linked(voter)]
+    reached = [it for it in voters if it == node.id or (node.is_linked(it) and it not in silent)]
     majority = len(voters) // 2 + 1
     if len(reached) < majority:
         lost = ", ".join(str(voter) for voter in voters if voter not in reached)
@@ -336,4 +339,4 @@ def _why_no_leader(node: StatusSource, faults: tuple[LinkFault, ...]) -> str:
         # The text omits addresses, because /readyz shows it without a login.
         pairs = (f"server {it.source} cannot connect to server {it.target}" for it in broken)
         return f"{'; '.join(pairs)}: see `coord status`"
-    return f"{len(reached)} of {len(voters)} voters can be reached; an election is under way"
+    return f"{len(reached)} of {len(voters)} voters are connected; an election is under way"

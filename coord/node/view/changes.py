@@ -30,7 +30,8 @@ ENTRIES_MAX: Final = 100
 """If more than this many children of a znode have changed, only their names are sent."""
 
 Changed = dict[str, dict[str, None]]
-"""Parent → names of its changed children, in the order in which they first changed."""
+"""Path → names of its changed children, in the order in which they first changed. A znode that has
+changed itself is included, even if none of its children has."""
 
 
 class Directory(NamedTuple):
@@ -80,11 +81,10 @@ class Changes:
         self, who: Who, directories: Sequence[str], *, is_joining: bool = False
     ) -> Steps[None]:
         """Do the slow permission checks in steps, so that ``seen_by`` is quick. Set ``is_joining``
-        to prepare for ``can_replay`` too."""
+        to prepare for ``can_replay`` and ``may_list`` of every directory too."""
         checks = self._checks(who)
         for path in directories:
-            is_needed = bool(self._changed) if is_joining else self._has(path)
-            if not is_needed or (path, who) in self._prepared:
+            if not (is_joining or self.has(path)) or (path, who) in self._prepared:
                 continue
             self._prepared.add((path, who))
             names = self._names(path)
@@ -117,13 +117,18 @@ class Changes:
             # Drop the cached results, because newly applied writes may have changed ACLs.
             self._revision = self._tree.reader.revision
             self._seen.clear()
-        changed = [path for path in directories if self._has(path)]
+        changed = [path for path in directories if self.has(path)]
         for path in changed:
             if (path, who) not in self._seen:
                 self._seen[path, who] = self._directory(self._checks(who), path)
         return tuple(filter(None, (self._seen[path, who] for path in changed)))
 
-    def _has(self, path: str) -> bool:
+    def may_list(self, who: Who, path: str) -> bool:
+        """Whether ``who`` is told about changes to any children of a directory."""
+        return self._checks(who).may_read(path) or self._ancestor_stat(who, path) is not None
+
+    def has(self, path: str) -> bool:
+        """Whether a directory or one of its children may have changed."""
         return self._changed is None or path in self._changed
 
     def _names(self, path: str) -> tuple[str, ...]:
@@ -144,10 +149,7 @@ class Changes:
                 else:
                     protected.append(name)
             return Directory(path, reader.stat(path), tuple(entries), tuple(protected))
-        try:
-            stat = ancestor_stat(reader, path, who)
-        except (NoAuthError, NoNodeError):
-            return None
+        stat = self._ancestor_stat(who, path)
         if stat is None:
             return None
         listed = tuple(it for it in names if _is_toward_grant(join(path, it), who))
@@ -156,6 +158,12 @@ class Changes:
             if listed or self.is_unknown
             else None
         )
+
+    def _ancestor_stat(self, who: Who, path: str) -> bytes | None:
+        try:
+            return ancestor_stat(self._tree.reader, path, who)
+        except (NoAuthError, NoNodeError):
+            return None
 
 
 def _is_toward_grant(path: str, who: Who) -> bool:
@@ -201,8 +209,7 @@ def gather_steps(
 
 
 def _add_change(changed: Changed, path: str) -> None:
-    if path == ROOT:
-        changed.setdefault(ROOT, {})
-    else:
+    changed.setdefault(path, {})
+    if path != ROOT:
         parent = parent_of(path)
         changed.setdefault(parent, {})[path[len(parent) + (parent != ROOT) :]] = None

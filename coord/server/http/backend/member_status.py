@@ -23,10 +23,11 @@ class MemberStatuses:
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._found: dict[int, dict[str, Any]] = {}
+        self._unanswered: frozenset[int] = frozenset()
         self._found_s = -FRESH_S
         self._asking = asyncio.Lock()
 
-    async def statuses(self, caller: Caller) -> dict[int, dict[str, Any]]:
+    async def statuses(self, caller: Caller | None) -> dict[int, dict[str, Any]]:
         """``NodeStatus.as_dict`` of this server and of each member that responded, by id."""
         loop = asyncio.get_running_loop()
         async with self._asking:
@@ -35,7 +36,12 @@ class MemberStatuses:
                 self._found_s = loop.time()
             return self._found
 
-    async def _ask_all(self, caller: Caller) -> dict[int, dict[str, Any]]:
+    async def unanswered(self) -> frozenset[int]:
+        """The connected members that did not respond. This opens no session."""
+        await self.statuses(None)
+        return self._unanswered
+
+    async def _ask_all(self, caller: Caller | None) -> dict[int, dict[str, Any]]:
         node = self._node
         others = [
             member.id
@@ -49,9 +55,10 @@ class MemberStatuses:
             for other, status in zip(others, answers, strict=True)
             if status is not None
         })  # fmt: skip
+        self._unanswered = frozenset(it for it in others if it not in found)
         return found
 
-    async def _ask(self, caller: Caller, member: NodeId) -> dict[str, Any] | None:
+    async def _ask(self, caller: Caller | None, member: NodeId) -> dict[str, Any] | None:
         answer: asyncio.Future[dict[str, Any] | None] = asyncio.get_running_loop().create_future()
 
         def done(outcome: list[Any] | CoordError) -> None:
@@ -59,7 +66,7 @@ class MemberStatuses:
                 answer.set_result(None if isinstance(outcome, CoordError) else outcome[0])
 
         try:
-            self._node.ask_status(caller.conn, member, done)
+            self._node.ask_status(caller.conn if caller else None, member, done)
             async with asyncio.timeout(ANSWER_S):
                 return await answer
         except (LimitError, TimeoutError):

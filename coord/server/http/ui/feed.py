@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.acl import READ, Identity
@@ -75,6 +75,8 @@ class Listener:
         self.is_current = is_current
         self.directories = tuple(dict.fromkeys(directories))
         self.identities = identities
+        self.denied: set[str] = set()
+        """The directories that the tab was told it may not read."""
         self.znodes: dict[str, object] = dict.fromkeys(znodes, ())
         """The single znodes that the tab follows, each with the state that it was last sent."""
         self.znodes_read_at: Token | None = None
@@ -114,6 +116,8 @@ class Feed:
         self._sent = Token(0, 0)
         self._pulse = b""
         self._quiet_s = 0.0
+        self.silent: Collection[int] = ()
+        """The members that are connected but do not respond, such as frozen ones."""
 
     # --- pages ----------------------------------------------------------------------------------
 
@@ -137,7 +141,9 @@ class Feed:
         self._listeners[listener] = None
         now = self._now()
         listener.put(_message("open", now, {"revision": now.revision}))
-        listener.put(_message("pulse", None, pulse_of(self._node)))
+        listener.put(_message("pulse", None, pulse_of(self._node, self.silent)))
+        if access := _access_message(listener, changes, listener.directories):
+            listener.put(access)
         if since is not None and since != now:
             if not changes.can_replay(listener.identities, listener.directories, since.revision):
                 listener.put(_reset(now))
@@ -234,7 +240,10 @@ class Feed:
             if not listener.is_current():
                 listener.end()  # The tab reconnects and is authorized again.
             elif listener in self._listeners:
-                for message in (news and news.message(listener), znodes, pulse):
+                access = news and _access_message(
+                    listener, news.changes, filter(news.changes.has, listener.directories)
+                )
+                for message in (access, news and news.message(listener), znodes, pulse):
                     if message:
                         self._put(listener, message)
 
@@ -251,7 +260,7 @@ class Feed:
 
     def _next_pulse(self) -> bytes:
         """The pulse event, or b"" if it is unchanged and no repeat is due."""
-        pulse = _message("pulse", None, pulse_of(self._node))
+        pulse = _message("pulse", None, pulse_of(self._node, self.silent))
         self._quiet_s += self.tick_s
         if pulse == self._pulse and self._quiet_s + self.tick_s <= QUIET_S:
             return b""
@@ -298,6 +307,16 @@ class _News:
         return encoded
 
 
+def _access_message(listener: Listener, changes: Changes, directories: Iterable[str]) -> bytes:
+    """The "access" event, which says for each of ``directories`` that has become readable or
+    unreadable whether the tab may read it now; b"" if there is none. An unreadable directory is
+    reported only once, so that the events do not reveal when its children change."""
+    may_list = {path: changes.may_list(listener.identities, path) for path in directories}
+    flipped = {path: may for path, may in may_list.items() if may == (path in listener.denied)}
+    listener.denied.symmetric_difference_update(flipped)
+    return _message("access", None, flipped) if flipped else b""
+
+
 def _stat(packed: bytes | None) -> Stat | None:
     """Unpack a Stat. It is sent as a JSON array, and live.js restores the field names."""
     return None if packed is None else Stat.unpack(packed)
@@ -311,7 +330,7 @@ def _state_of(view: View, path: str) -> Steps[object]:
     return _stat(packed)
 
 
-def pulse_of(node: NodeAccess) -> dict[str, Any]:
+def pulse_of(node: NodeAccess, silent: Collection[int]) -> dict[str, Any]:
     state = node.condition()
     failing = [check.says for check in readiness(node) if not check.is_ok]
     return {
@@ -323,13 +342,14 @@ def pulse_of(node: NodeAccess) -> dict[str, Any]:
         "term": int(state.term),
         "revision": node.views.revision,
         "ready": not failing,
-        "why": failing[0] if failing else "",
+        "why": node.why_no_leader(silent) or (failing[0] if failing else ""),
         "members": [
             {
                 "id": int(member.id),
                 "role": member.role.name.lower(),
                 "http": member.http,
-                "reachable": member.id == node.id or node.is_linked(member.id),
+                "reachable": member.id == node.id
+                or (node.is_linked(member.id) and member.id not in silent),
             }
             for member in node.members
         ],

@@ -16,6 +16,9 @@ from coord.server.http.context.authentication import require_user
 from coord.server.http.ui.feed import Feed, Listener, Token
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from coord.server.http.backend.member_status import MemberStatuses
     from coord.server.http.context.services import Services
 
 PAGES_MAX: Final = 200
@@ -23,6 +26,8 @@ DIRECTORIES_MAX: Final = 200
 ZNODES_MAX: Final = 3
 STREAM_S: Final = 900.0
 """A stream ends after this time, so that the browser reconnects with its current login."""
+PROBE_S: Final = 2.0
+"""The pause between two rounds of status queries to the other members while a tab is open."""
 
 
 def add_routes(app: web.Application, services: Services) -> None:
@@ -41,8 +46,26 @@ def add_routes(app: web.Application, services: Services) -> None:
     async def close(_: web.Application) -> None:
         feed.close()
 
+    async def probing(_: web.Application) -> AsyncIterator[None]:
+        probe = _find_silent(feed, services.member_statuses)
+        task = asyncio.create_task(probe, name="coord-page-probe")
+        yield
+        task.cancel()
+        await asyncio.wait([task])
+
     app.router.add_get("/page/feed", stream)
     app.on_shutdown.append(close)
+    app.cleanup_ctx.append(probing)
+
+
+async def _find_silent(feed: Feed, statuses: MemberStatuses) -> None:
+    """Tell the feed which members have not answered two status queries in a row. A busy member
+    can miss one."""
+    missed: frozenset[int] = frozenset()
+    while True:
+        await asyncio.sleep(PROBE_S)
+        before, missed = missed, await statuses.unanswered() if len(feed) else frozenset()
+        feed.silent = before & missed
 
 
 async def _listener(request: web.Request, services: Services) -> Listener:

@@ -118,6 +118,18 @@ async def test_a_deleted_directory_is_reported_with_a_null_stat(feed: Feed, clie
     feed.close()
 
 
+async def test_a_directory_without_children_is_reported_when_it_is_created_or_deleted(
+    feed: Feed, client: Peer
+) -> None:
+    page = Page(feed, "/a/x")
+    page.hear()
+    for request, exists in ((rq.Delete("/a/x", -1), False), (create("/a/x"), True)):
+        client.call(request)
+        feed.tick()
+        assert (page.dirs()["/a/x"]["stat"] is not None) is exists
+    feed.close()
+
+
 async def test_a_single_znode_is_reported_only_when_it_changes_and_only_if_it_is_readable(
     feed: Feed, client: Peer
 ) -> None:
@@ -135,7 +147,7 @@ async def test_a_single_znode_is_reported_only_when_it_changes_and_only_if_it_is
     feed.close()
 
 
-async def test_a_page_without_read_permission_on_the_directory_receives_nothing(
+async def test_a_page_without_read_permission_on_the_directory_is_told_only_that(
     feed: Feed, client: Peer
 ) -> None:
     allowed = Listener(["/a"], (MINE,))
@@ -145,8 +157,12 @@ async def test_a_page_without_read_permission_on_the_directory_receives_nothing(
     client.call(rq.SetAcl("/a", (Acl(ALL, *MINE),), -1))
     client.call(rq.Set("/a/x", b"secret", -1))
     feed.tick()
-    assert not page.hear()
+    assert page.hear() == [("access", {"/a": False})]
     assert b"changes" in await allowed.take()
+
+    client.call(rq.Set("/a/x", b"newer", -1))
+    feed.tick()
+    assert not page.hear()
     feed.close()
 
 
@@ -170,7 +186,9 @@ async def test_above_a_users_grants_only_names_that_lead_to_a_grant_are_reported
     client.call(rq.SetAcl("/a", (Acl(ALL, *MINE),), -1))
     client.call(rq.Set("/a/x", b"newer", -1))
     feed.tick()
-    assert "/a" not in page.dirs()
+    told = dict(page.hear())
+    assert told["access"] == {"/a": False}
+    assert "/a" not in told["changes"]["dirs"]
     feed.close()
 
 
@@ -185,7 +203,7 @@ async def test_deleting_an_unreadable_directory_does_not_reveal_its_children(
     client.call(rq.Delete("/a", -1))
     feed.tick()
     assert not page.hear()
-    assert [kind for kind, _ in Page(feed, "/a", since=since).hear()] == ["open"]
+    assert Page(feed, "/a", since=since).hear()[1:] == [("access", {"/a": False})]
     feed.close()
 
 
