@@ -58,6 +58,19 @@ def test_a_stricter_acl_clears_the_value_and_the_rows_and_offers_to_sign_in(new_
     row(page, "inner").wait_for()
 
 
+def test_a_denied_znode_offers_to_sign_in_on_every_tab(new_tab, client):
+    client.create("/shut", acl=[OWNER])
+    page = new_tab(errors_allowed=True).open("#/tree/shut")
+    offer = page.get_by_role("region", name="Znode", exact=True).get_by_role(
+        "button", name="Sign in"
+    )
+    for tab in page.get_by_role("tab").all():
+        tab.click()
+        offer.first.wait_for()
+    offer.first.click()
+    page.get_by_role("dialog", name="Sign in").wait_for()
+
+
 def test_an_update_keeps_the_selected_text_and_a_pressed_button(tab, client):
     client.create("/steady/m", make_parents=True)
     page = tab.open("#/tree/steady")

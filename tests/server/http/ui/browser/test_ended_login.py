@@ -89,6 +89,7 @@ def test_a_draft_is_kept_and_is_saved_only_after_signing_in_again(page, server, 
     press(dialog, "Sign in again")
     page.get_by_label("Password").fill("secret")
     page.keyboard.press("Enter")
+    dialog.get_by_text(ENDED).wait_for(state="hidden")
     press(page, "Save")
     page.get_by_role("tabpanel").get_by_text(f"draft {has_noticed}").wait_for()
     changes = page.request.get(server.url(1, "v1/history/open")).json()["changes"]

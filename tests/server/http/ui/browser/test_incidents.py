@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import re
+import signal
+from contextlib import closing, suppress
 
 import pytest
 
+from coord.model.acl import ALL, Acl
 from coord.model.recipes import MARKS
-from coord_client import CreateMode
+from coord_client import CreateMode, digest_id
 from coord_client.discovery import Instance
 from coord_client.sync import connect
+from tests.server.http.ui.browser.conftest import PATIENCE_MS
 from tests.server.http.ui.browser.rows import set_hidden
 from tests.server.http.ui.browser.signing_in import sign_in
 from tests.server.http.ui.browser.views import ask, panel
@@ -129,6 +133,50 @@ def test_services_catches_up_after_it_was_loaded_in_a_hidden_tab(tab, cluster, c
     page.get_by_text("former").wait_for(state="detached")
 
 
+def test_a_lock_leaves_services_while_it_is_unreadable_or_deleted(new_tab, cluster, top):
+    path, owner = f"{top}/p", Acl(ALL, "digest", digest_id("z", "z"))
+    with connect(cluster.hosts, auth=[("digest", "z:z")]) as z:
+        with z.lock(path):
+            locks = panel(open_services(new_tab(errors_allowed=True)), "Locks")
+            row = locks.get_by_role("row").filter(has_text=path)
+            row.get_by_text("held by").wait_for()
+            z.set_acl(path, [owner])
+            row.wait_for(state="detached")
+        z.set_acl(path, [Acl(ALL, "world", "anyone")])
+        row.get_by_text("free").wait_for()
+        z.delete(path, recursive=True)
+        row.wait_for(state="detached")
+        with z.lock(path):
+            row.get_by_text("held by").wait_for()
+
+
+def test_services_turns_grey_on_a_frozen_server_which_is_dated_by_its_last_event(chromium, server):
+    """The page's clock is simulated."""
+    with closing(chromium.new_page()) as page:
+        page.set_default_timeout(PATIENCE_MS)
+        page.clock.install()
+        page.goto(server.url(1, "#/services"))
+        page.locator("#topbar").get_by_text("live", exact=True).wait_for()
+        page.get_by_text("created with coord's recipes").wait_for()
+        page.clock.set_fixed_time("2040-01-01T10:00:00")
+        with connect(server.hosts) as client:
+            client.create("/last-event")
+            page.wait_for_function(
+                "it => document.querySelector('.pulse b:last-child').textContent >= it",
+                arg=client.sync(),
+            )
+            server[1].signal(signal.SIGSTOP)
+            try:
+                page.clock.set_fixed_time("2040-01-01T10:00:09")
+                page.clock.run_for(9_000)
+                page.get_by_text("unreachable since 10:00:00").wait_for()
+                page.get_by_role("alert").get_by_text("What follows is from 10:00:00").wait_for()
+                assert panel(page, "Locks").evaluate("it => getComputedStyle(it).filter") != "none"
+            finally:
+                server[1].signal(signal.SIGCONT)
+        page.locator(".is-stale").wait_for(state="detached")
+
+
 def test_a_change_between_a_scan_and_its_subscription_is_shown(tab, client, top):
     """A later change of another lock moves the feed past it."""
     client.create(f"{top}/old", MARKS["lock"])
@@ -215,6 +263,28 @@ def test_a_requeue_whose_reply_is_lost_shows_the_letters_that_remain(new_tab, cl
     dialog.get_by_text("The outcome is unknown").wait_for()
     dialog.get_by_text("first", exact=True).wait_for(state="detached")
     assert dialog.get_by_role("row").filter(has_text="second").get_by_role("checkbox").is_checked()
+
+
+def test_dead_letters_give_their_age_and_a_reload_keeps_the_selection(tab, client, top):
+    queue = client.work_queue(f"{top}/mail", max_attempts=1)
+
+    def fail(value):
+        queue.put(value)
+        with suppress(KeyError), queue.get():
+            raise KeyError
+
+    fail(b"earlier")
+    page = open_services(tab)
+    sign_in(page)
+    page.get_by_role("button", name="Review the dead letters").click()
+    dialog = page.get_by_role("dialog")
+    chosen = dialog.get_by_role("row").filter(has_text="earlier").get_by_role("checkbox")
+    chosen.check()
+    dialog.get_by_text("Listed at").locator("time").wait_for()
+    fail(b"later")
+    dialog.get_by_role("button", name="Reload").click()
+    dialog.get_by_text("later").wait_for()
+    assert chosen.is_checked()
 
 
 def test_the_filter_puts_an_exact_partition_first(tab, client, top):

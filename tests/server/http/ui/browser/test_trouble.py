@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 from typing import TYPE_CHECKING
 
 from coord_client.sync import SyncClient
 from tests.server.http.ui.browser.rows import set_hidden
+from tests.server.http.ui.browser.signing_in import sign_in
+from tests.server.http.ui.browser.views import ask
 
 if TYPE_CHECKING:
     from playwright.sync_api import Route
@@ -78,6 +81,39 @@ def test_without_a_quorum_the_page_shows_the_reason_and_still_reads_local_data(
     finally:
         cluster.run(2, 3)
     page.locator("#topbar").get_by_text("live", exact=True).wait_for()
+
+
+def test_frozen_servers_count_as_unreachable(new_tab: OpenTab, cluster: PageCluster) -> None:
+    """Their connections stay open."""
+    leader = ask(cluster, "GET", "/v1/cluster")["leader"]
+    node, other = (it for it in cluster.nodes if it != leader)
+    page = new_tab(errors_allowed=True).open(node=node)
+    try:
+        cluster[other].signal(signal.SIGSTOP)
+        page.get_by_text(f"Server {other} cannot be reached").wait_for()
+        cluster[leader].signal(signal.SIGSTOP)
+        page.get_by_text("No leader: only 1 of 3 voters can be reached").wait_for()
+    finally:
+        for frozen in (other, leader):
+            cluster[frozen].signal(signal.SIGCONT)
+    page.locator("#topbar").get_by_text("live", exact=True).wait_for()
+    page.get_by_text("cannot be reached").wait_for(state="detached")
+
+
+def test_after_an_unknown_outcome_the_present_state_is_read_until_that_succeeds(
+    new_tab: OpenTab, client: SyncClient
+) -> None:
+    """The feed stays live, as it does on a leader that was frozen for a moment."""
+    client.create("/unsure")
+    page = new_tab(errors_allowed=True).open("#/tree/unsure")
+    sign_in(page)
+    page.get_by_role("button", name="Edit", exact=True).click()
+    page.get_by_role("textbox", name="Value").fill("draft")
+    page.route("**/v1/**", lambda route: route.fulfill(status=503, json={"detail": "no quorum"}))
+    page.get_by_role("button", name="Save").click()
+    page.get_by_text("The present state cannot be read. no quorum").wait_for()
+    page.unroute("**/v1/**")
+    page.get_by_text("The znode is still at version 0.").wait_for()
 
 
 def test_a_503_is_shown_in_the_tree_and_the_value_pane_and_can_be_retried(

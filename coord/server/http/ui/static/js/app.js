@@ -10,7 +10,8 @@ const DOT_NAME = /\/\.\.?(\/|$)/;
 
 /**
  * Dispatches "reload" whenever the data on display may be stale: the feed has connected, resumed or
- * lost changes, or the login has changed. Every view then reads its data again.
+ * lost changes, the server has become ready again, or the login has changed. Every view then reads its
+ * data again.
  */
 class App extends EventTarget {
   constructor() {
@@ -25,8 +26,10 @@ class App extends EventTarget {
     /** The past revision on display, or null for the current tree. */
     this.asOf = null;
     this.live.addEventListener("pulse", ({ detail }) => {
+      const hasRecovered = detail.ready && this.pulse?.ready === false;
       this.pulse = detail;
       this.dispatchEvent(new Event("pulse"));
+      if (hasRecovered) this.dispatchEvent(new Event("reload"));
     });
     this.live.addEventListener("gap", () => this.dispatchEvent(new Event("reload")));
     // The server ends the stream with the login. Another tab may also have changed the login meanwhile.
@@ -38,9 +41,9 @@ class App extends EventTarget {
     return this.login.user !== null;
   }
 
-  /** The cluster's name or, if it has none, the start of its id. Empty until a server has sent them. */
+  /** The cluster's name or, if it has none, the start of its id. Empty until the first pulse. */
   get clusterName() {
-    if (!this.pulse?.cluster) return "";
+    if (!this.pulse) return "";
     return namedText(this.pulse.cluster_name) || `cluster ${this.pulse.cluster.slice(0, 8)}`;
   }
 

@@ -1,5 +1,6 @@
 // Small controls that several views share.
 
+import { app } from "/page/js/app.js";
 import { clientOf } from "/page/js/clients.js";
 import { append, h, setAttributes } from "/page/js/dom.js";
 import { moment, sessionName } from "/page/js/format.js";
@@ -91,7 +92,14 @@ export function problemBox(problem, again) {
     icon("warning"),
     h("p.grow", {}, problem.message),
     again ? h("button.small", { type: "button", onclick: again }, "Try again") : null,
+    problem.status === 403 && signInOffer(),
   );
+}
+
+/** A button for a user who was denied access. */
+export function signInOffer() {
+  const onclick = () => app.dispatchEvent(new Event("login-wanted"));
+  return h("button.small", { type: "button", onclick }, app.isSignedIn ? "Sign in as another user" : "Sign in");
 }
 
 /** A `problemBox` for a failed reload, above the data that was read at `readMs`. */

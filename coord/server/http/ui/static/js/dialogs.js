@@ -6,6 +6,8 @@ import { Draft, textFields } from "/page/js/drafts.js";
 import { icon } from "/page/js/icons.js";
 import { Visit } from "/page/js/visit.js";
 
+const RETRY_MS = 2000;
+
 let opened = 0;
 
 /**
@@ -28,6 +30,10 @@ export function openDialog({ title, body, note, action, tone = "primary", size, 
   const state = h("div.present");
   const showPresent = () => drawPresent(state, present, visit, setBusy);
   listen("reload", () => state.isConnected && !problem.hidden && showPresent());
+  let needsLogin = false;
+  listen("login", () => {
+    if (needsLogin && app.isSignedIn) problem.hidden = true;
+  });
   const close = () => {
     listening.abort();
     visit.end();
@@ -73,6 +79,7 @@ export function openDialog({ title, body, note, action, tone = "primary", size, 
     event.preventDefault();
     setBusy(true);
     problem.hidden = true;
+    visit.cancel("present");
     try {
       await submit(visit);
       close();
@@ -80,6 +87,7 @@ export function openDialog({ title, body, note, action, tone = "primary", size, 
       if (visit.isOver) toast(`${title}${error.isUnknown ? "" : " failed"}: ${error.message}`);
       replace(problem, icon("warning"), h("p", {}, error.message), error.remedy, error.needsLogin && signInButton());
       problem.hidden = false;
+      needsLogin = Boolean(error.needsLogin);
       if (error.isUnknown && present) problem.append(state);
     }
     setBusy(false);
@@ -117,7 +125,15 @@ async function drawPresent(place, present, visit, setBusy) {
   draw("Reading the present state…");
   setBusy(true); // Nobody should try again without having seen the state.
   const reading = visit.begin("present");
-  draw(await reading.wait(present(reading)).catch((problem) => `The present state cannot be read. ${problem.message}`));
+  const read = async () => {
+    try {
+      draw(await reading.wait(present(reading)));
+    } catch (problem) {
+      draw(`The present state cannot be read. ${problem.message}`);
+      if (problem.status === 0 || problem.status >= 500) reading.sleep(RETRY_MS).then(read);
+    }
+  };
+  await read();
   setBusy(false);
 }
 

@@ -44,16 +44,17 @@ function nameStats(directories) {
 
 /**
  * Dispatches "state" when `state` changes to "opening", "live", "lost" or "hidden". Forwards the feed's
- * "open", "pulse", "changes" and "znodes" events with their data as `detail`. Dispatches "interrupted"
- * when a stream fails, and "gap" when the feed works again after a time without a stream, or when the
- * server has lost changes. A new stream that only changes the subscription leaves no gap.
+ * "open", "pulse", "changes", "access" and "znodes" events with their data as `detail`. Dispatches
+ * "interrupted" when a stream fails, and "gap" when the feed works again after a time without a stream,
+ * or when the server has lost changes. A new stream that only changes the subscription leaves no gap.
  */
 export class Live extends EventTarget {
   constructor(url = urlOf("/page/feed")) {
     super();
     this.state = "opening";
     this.token = null;
-    this.lostAt = 0;
+    /** The time of the last event or, after a pause, of the first attempt to connect. */
+    this.heardAt = 0;
     this.isAnswering = false;
     this.url = url;
     this.source = null;
@@ -91,7 +92,7 @@ export class Live extends EventTarget {
 
   /** Opens a new stream, which has the permissions of `user`. */
   start(user) {
-    Object.assign(this, { user, isStopped: false });
+    Object.assign(this, { user, isStopped: false, heardAt: Date.now() });
     this.schedule(0);
   }
 
@@ -117,7 +118,7 @@ export class Live extends EventTarget {
     if (this.user !== null) asked.set("user", this.user);
     const source = new EventSource(asked.size ? `${this.url}?${asked}` : this.url);
     this.source = source;
-    for (const kind of ["open", "pulse", "changes", "znodes", "reset"]) {
+    for (const kind of ["open", "pulse", "changes", "access", "znodes", "reset"]) {
       source.addEventListener(kind, (event) => this.onMessage(kind, event));
     }
     // A stream that was working gets one silent retry before the user is warned.
@@ -142,6 +143,7 @@ export class Live extends EventTarget {
     // Ignore EventSource's built-in "open" event, which has no data.
     if (typeof event.data !== "string") return;
     this.watch();
+    this.heardAt = Date.now();
     const hadGap = this.attempts > 0 || this.state !== "live" || kind === "reset";
     this.attempts = 0;
     this.isAnswering = false;
@@ -155,7 +157,6 @@ export class Live extends EventTarget {
 
   onFailure(isLost) {
     this.source.close();
-    if (this.state !== "lost") this.lostAt = Date.now();
     if (isLost) {
       this.pause("lost");
       this.probe();
@@ -177,6 +178,7 @@ export class Live extends EventTarget {
   }
 
   onVisibility() {
+    if (!this.attempts) this.heardAt = Date.now();
     this.pause(document.hidden ? "hidden" : "opening");
     this.schedule(0);
   }

@@ -79,7 +79,7 @@ document.addEventListener("keydown", (event) => {
   document.getElementById("search").focus();
 });
 
-setInterval(() => document.hidden || renewTimes(main), 5000);
+setInterval(() => document.hidden || renewTimes(document.body), 5000);
 window.addEventListener("hashchange", route);
 await app.refreshLogin();
 app.addEventListener("login", onLogin);

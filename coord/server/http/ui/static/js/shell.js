@@ -137,7 +137,7 @@ export class Shell {
       return { tone: "doubt", text: `${text} The data shown may be stale.`, button };
     }
     const name = pulse ? `Server ${pulse.node}` : "This server";
-    const text = `${name} has been unreachable since ${moment(live.lostAt)}. The data shown may be stale.`;
+    const text = `${name} has been unreachable since ${moment(live.heardAt)}. The data shown may be stale.`;
     return { tone: "bad", text: `${text} Reconnecting…`, links: linksToOthers(pulse), button };
   }
 

@@ -3,7 +3,7 @@
 import { mayChangeSubtree, readActions } from "/page/js/actions.js";
 import { Problem } from "/page/js/api.js";
 import { app, nodeAddress, readQuery, toast } from "/page/js/app.js";
-import { empty, namedSession, problemBox, tabs } from "/page/js/controls.js";
+import { empty, namedSession, problemBox, signInOffer, tabs } from "/page/js/controls.js";
 import { h, patch, replace } from "/page/js/dom.js";
 import { bytes as size, counted, decodedElement, namedText, shownName, when } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
@@ -263,6 +263,8 @@ export class NodePane {
   }
 
   actions() {
+    // Some tabs show no error for a denied znode, but leave out what the user cannot read.
+    if (this.problem?.status === 403 && !this.problem.isAncestor) return h("div.node-actions", {}, signInOffer());
     if (!this.node) return null;
     if (app.asOf !== null) {
       if (!mayChangeSubtree(this.allowed)) return null;
@@ -369,10 +371,6 @@ export class NodePane {
   missing() {
     if (this.problem.isAncestor)
       return empty("Your roles grant access only to paths below this znode.", "Select one in the tree.");
-    if (this.problem.status === 403) {
-      const text = app.isSignedIn ? "Sign in as another user" : "Sign in to read it";
-      return [problemBox(this.problem), h("p.empty", {}, h("button", { type: "button", onclick: () => signIn() }, text))];
-    }
     if (!this.problem.isMissing) return problemBox(this.problem, () => this.load());
     const isPast = app.asOf !== null;
     return empty(

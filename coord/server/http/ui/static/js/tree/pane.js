@@ -170,6 +170,12 @@ export class TreePane {
     this.drawFoot();
   }
 
+  /** Reloads the directories that have become readable or unreadable. */
+  onAccess(readable) {
+    for (const [path, isReadable] of Object.entries(readable))
+      if (isReadable || !this.tree.directory(path)?.problem) this.doubt(path);
+  }
+
   onDirectory(path, news) {
     const directory = this.tree.directory(path);
     if (path === ROOT && news.stat) this.tree.rootStat = news.stat;

@@ -60,6 +60,8 @@ export class ServicesView {
     this.pages = new Map();
     this.renewSoon = debounced(PAUSE_MS, () => this.renew());
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(Object.keys(detail.dirs)));
+    app.live.addEventListener("access", ({ detail }) => this.onChanges(Object.keys(detail)));
+    app.live.addEventListener("state", () => this.isShown && this.draw());
     app.live.addEventListener("open", () => this.onFeedOpen());
     app.addEventListener("reload", () => this.reload());
   }
@@ -79,7 +81,7 @@ export class ServicesView {
 
   /** Drops the data of an earlier visit, which may be long out of date. */
   forget() {
-    /** Kind → path → entry. */
+    /** Kind → path → entry. A recipe that has become unreadable or was deleted is null, and is still followed. */
     this.found = new Map(Object.keys(KINDS).map((kind) => [kind, new Map()]));
     /** By kind, when its last successful scan began, and the error of a later one. */
     this.scannedMs = new Map();
@@ -90,6 +92,8 @@ export class ServicesView {
     this.isComplete = false;
     this.isScanning = this.isRenewing = false;
     this.renewProblem = null;
+    /** When the last reload that followed a successful one began. */
+    this.renewedMs = 0;
     this.changed = new Set();
     this.followed = [];
     /** By kind, the paths that were updated while a scan waited for its latest page. */
@@ -171,7 +175,7 @@ export class ServicesView {
   }
 
   shown(kind) {
-    return ranked([...this.found.get(kind).values()], (it) => this.filter.ofEntry(it)).slice(0, SHOWN_MAX);
+    return ranked([...this.found.get(kind).values()].filter(Boolean), (it) => this.filter.ofEntry(it)).slice(0, SHOWN_MAX);
   }
 
   shownPaths() {
@@ -221,6 +225,7 @@ export class ServicesView {
   async renew() {
     if (this.isRenewing) return;
     this.isRenewing = true;
+    if (!this.renewProblem) this.renewedMs = Date.now();
     const paths = [...this.changed];
     this.changed.clear();
     const problems = await Promise.all(
@@ -245,7 +250,7 @@ export class ServicesView {
         this.changed.add(path);
         return problem;
       }
-      this.found.get(kind).delete(path);
+      this.found.get(kind).set(path, null);
     }
     this.updated[kind]?.add(path);
     return null;
@@ -258,6 +263,14 @@ export class ServicesView {
     if (this.isFollowed(this.shownPaths())) return "created with coord's recipes";
     const live = this.shownPaths().filter((path) => this.isFollowed([path]));
     return `Only the first ${count(live.length)} update live. Filter to follow others.`;
+  }
+
+  /** Says why the rows may be out of date, and since when; null if they are current. */
+  staleNotice() {
+    if (!this.scannedMs.size) return null;
+    const scannedMs = Math.min(...this.scannedMs.values());
+    if (app.live.state === "lost") return staleBox({ message: "Live updates have stopped" }, Math.max(scannedMs, app.live.heardAt));
+    return this.renewProblem ? staleBox(this.renewProblem, Math.max(scannedMs, this.renewedMs)) : null;
   }
 
   toggle(path) {
@@ -287,19 +300,21 @@ export class ServicesView {
       renew: (path) => this.onChanges([path]),
     };
     const isKnown = !this.isScanning && this.scannedMs.size > 0;
+    const stale = this.staleNotice();
+    this.body.classList.toggle("is-stale", Boolean(stale));
     const panels = Object.entries(KINDS).map(([kind, [title, make]]) => {
       const entries = this.shown(kind);
       const problem = this.problems.get(kind);
       const content = entries.length > 0 && make(title, entries, options);
       if (content) {
         const readMs = this.scannedMs.get(kind);
-        content.classList.toggle("is-stale", Boolean(problem));
-        if (problem) content.firstChild.after(readMs ? staleBox(problem, readMs) : problemBox(problem));
+        content.classList.toggle("is-stale", Boolean(problem) && !stale);
+        if (problem && !stale) content.firstChild.after(readMs ? staleBox(problem, readMs) : problemBox(problem));
         return content;
       }
       if (problem) return panel(title, problemBox(problem), h("span.muted.small", {}, "could not be loaded"));
       return this.filter.isEmpty && panel(title, null, h("span.muted.small", {}, isKnown ? "none" : "none so far"));
     });
-    patch(this.body, panels.some(Boolean) ? panels : empty(isKnown ? "Nothing matches the filter." : "No match so far."));
+    patch(this.body, stale, panels.some(Boolean) ? panels : empty(isKnown ? "Nothing matches the filter." : "No match so far."));
   }
 }

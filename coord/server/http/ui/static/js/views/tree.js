@@ -40,6 +40,7 @@ export class TreeView {
     /** By path, the ACL version or the other state that the feed last reported for a single znode. */
     this.access = new Map();
     app.live.addEventListener("changes", ({ detail }) => this.isShown && this.onChanges(detail));
+    app.live.addEventListener("access", ({ detail }) => this.isShown && this.rows.onAccess(detail));
     app.live.addEventListener("znodes", ({ detail }) => this.isShown && this.onZnodes(detail));
     app.addEventListener("login", () => this.isShown && this.node.onAccess());
     app.addEventListener("reload", () => this.isShown && this.reload());
