@@ -58,6 +58,21 @@ def test_a_stricter_acl_clears_the_value_and_the_rows_and_offers_to_sign_in(new_
     row(page, "inner").wait_for()
 
 
+def test_an_expanded_directory_is_current_after_it_was_unreadable(new_tab, cluster):
+    with connect(cluster.hosts, auth=[("digest", "owner:secret")]) as owner:
+        owner.create("/blinking/former", make_parents=True)
+        page = new_tab(errors_allowed=True).open()
+        row(page, "blinking").locator(".twist").click()
+        row(page, "former").wait_for()
+        owner.set_acl("/blinking", [OWNER])
+        row(page, "former").wait_for(state="detached")
+        owner.create("/blinking/latter")
+        owner.set_acl("/blinking", [OWNER, PUBLIC])
+        row(page, "latter").wait_for()
+        owner.delete("/blinking", recursive=True)
+        row(page, "blinking").wait_for(state="detached")
+
+
 def test_a_denied_znode_offers_to_sign_in_on_every_tab(new_tab, client):
     client.create("/shut", acl=[OWNER])
     page = new_tab(errors_allowed=True).open("#/tree/shut")

@@ -99,7 +99,7 @@ export function problemBox(problem, again) {
 /** A button for a user who was denied access. */
 export function signInOffer() {
   const onclick = () => app.dispatchEvent(new Event("login-wanted"));
-  return h("button.small", { type: "button", onclick }, app.isSignedIn ? "Sign in as another user" : "Sign in");
+  return h("button.small", { type: "button", onclick }, app.isSignedIn ? "Sign in as another user" : "Sign in for access");
 }
 
 /** A `problemBox` for a failed reload, above the data that was read at `readMs`. */

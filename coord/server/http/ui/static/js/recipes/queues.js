@@ -44,7 +44,7 @@ class Letters {
   constructor(path, onClose) {
     this.path = path;
     this.url = `/v1/dead-letters${escaped(path)}`;
-    /** The page on display: the server's response, and the name after which it starts. */
+    /** The page on display: the server's response, the name after which it starts, and when it was read. */
     this.page = { letters: [] };
     /** The names of the selected letters. */
     this.chosen = new Set();
@@ -68,16 +68,19 @@ class Letters {
 
   async load(after) {
     const visit = this.visit.begin("page");
+    const isTurn = after !== this.page.after;
+    const readMs = Date.now();
     try {
       const [dead, items] = await readActions([join(this.path, "dead"), join(this.path, "items")], visit);
       this.button.hidden = !app.isSignedIn || !dead.includes("delete_children") || !items.includes("create_children");
-      this.page = { ...(await visit.get(this.url, { limit: LETTERS_A_PAGE, after })), after };
+      this.page = { ...(await visit.get(this.url, { limit: LETTERS_A_PAGE, after })), after, readMs };
       this.draw();
       untilUnreadable(() => this.page.letters.map(({ name }) => this.pathOf(name)), visit).then(() => this.load(after));
     } catch (problem) {
       this.page = { letters: [], after };
       patch(this.list, problemBox(problem, () => this.load(after)));
     }
+    if (!isTurn && this.list.contains(document.activeElement)) return;
     (this.list.querySelector("input, button") ?? this.dialog.querySelector("button")).focus();
   }
 
@@ -91,7 +94,7 @@ class Letters {
   }
 
   draw() {
-    const { letters, next, after } = this.page;
+    const { letters, next, after, readMs } = this.page;
     const all = this.box(letters.map(({ name }) => name));
     const rows = letters.map((letter) => ({
       key: letter.name,
@@ -119,6 +122,8 @@ class Letters {
         rows.length && !this.button.hidden ? h("label.choice", {}, all, `Select all ${count(rows.length)} shown`) : null,
         !app.isSignedIn && h("button.small", { type: "button", onclick: () => signIn() }, "Sign in to requeue"),
         h("span.grow"),
+        h("span.muted.small", { "data-key": "age" }, "Listed at ", when(readMs)),
+        turn("Reload", after),
         after ? turn("First page") : null,
         next ? turn("Next page", next) : null,
       ),
