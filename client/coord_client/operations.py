@@ -13,6 +13,7 @@ from coord.model.errors import (
     OperationTimeoutError,
     SessionExpiredError,
 )
+from coord.model.new_znodes import explained
 from coord.model.requests import RESULT_OF, Admin, Exists, Get, Request
 from coord.protocol.native.client import Reply
 from coord_client.resent_reads import LaterWrite, ResentRead
@@ -128,7 +129,7 @@ class Operation:
     def fail(self, error: CoordError) -> None:
         """Pass ``error`` to the caller, if it is still waiting."""
         if not self.waiter.done():
-            self.waiter.set_exception(error)
+            self.waiter.set_exception(explained(self.request, error))
 
     def time_out(self, why: str) -> None:
         """Fail with OperationTimeoutError."""

@@ -520,8 +520,8 @@ class SyncClient:
         """Create a znode; return its path (including any sequence number) and its stat.
 
         ``make_parents`` also creates missing ancestors. ``acl`` defaults to the client's
-        ``default_acl``, or OPEN. The TTL modes need ``ttl_s``. Raises NodeExistsError, NoNodeError
-        (missing parent) or NoChildrenForEphemeralsError.
+        ``default_acl``, or else to a copy of the parent's ACL. The TTL modes need ``ttl_s``. Raises
+        NodeExistsError, NoNodeError (missing parent) or NoChildrenForEphemeralsError.
         """
         return self._write(
             lambda inner: inner.create(

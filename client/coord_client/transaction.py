@@ -6,9 +6,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
 from typing import Any, Self
 
-from coord.model.acl import OPEN, Acl
+from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, MisuseError, TooLargeError
 from coord.model.limits import TXN_OPERATIONS_MAX
+from coord.model.new_znodes import FOLLOW_PARENT
 from coord.model.requests import (
     Check,
     Compare,
@@ -46,7 +47,7 @@ class Operations:
         self,
         full: Callable[[str], str],
         strip: Callable[[str], str],
-        default_acl: tuple[Acl, ...] = OPEN,
+        default_acl: tuple[Acl, ...] = FOLLOW_PARENT,
     ) -> None:
         """``full`` and ``strip`` add and remove the chroot."""
         self.full = full
@@ -122,7 +123,7 @@ class Operations:
         :param data: The znode's value.
         :param mode: The type of the znode, such as ephemeral or sequential; see
             :class:`CreateMode`.
-        :param acl: The znode's ACL. The default is the client's ``default_acl``, or :data:`OPEN`.
+        :param acl: The znode's ACL. The default is as for :meth:`Client.create`.
         :param ttl_s: The time to live in seconds. The TTL modes require it, and the others refuse
             it.
         """
@@ -205,7 +206,7 @@ class Transaction(Operations):
         send: Callable[[Multi, float | None], Awaitable[Reply]],
         full: Callable[[str], str],
         strip: Callable[[str], str],
-        default_acl: tuple[Acl, ...] = OPEN,
+        default_acl: tuple[Acl, ...] = FOLLOW_PARENT,
     ) -> None:
         super().__init__(full, strip, default_acl)
         self.send = send

@@ -13,15 +13,16 @@ from click.testing import CliRunner
 
 from coord.agent import elect
 from coord.agent.checks import Check
-from coord.agent.failover import candidate, handover, predecessor
+from coord.agent.failover import candidate, handover, predecessor, record
 from coord.agent.failover.election import Election, Resource
 from coord.agent.failover.watchdog import Watchdog
 from coord.agent.jobs.guardian import now
 from coord.agent.ocf import OcfSettings, find_agent
 from coord.agent.tasks import Report
 from coord.cli.root import root
+from coord.model.acl import CREATE, DELETE, READ, Acl
 from coord.model.errors import ConfigError, RequestError
-from coord_client import connect
+from coord_client import LeaderElection, connect, digest_id
 from tests.support.polling import until
 
 AGENT = """#!/bin/sh
@@ -340,3 +341,15 @@ def test_usage_errors_are_reported_without_connecting(arguments, message):
 
     assert result.exit_code == 2
     assert message in result.output
+
+
+async def test_a_host_replaces_the_record_of_another_without_write_on_the_path(coord_cluster):
+    acl = [Acl(READ | CREATE | DELETE, "digest", digest_id(it, "pw")) for it in "ab"]
+    for name in "ab":
+        async with connect(coord_cluster.hosts, auth=[("digest", f"{name}:pw")]) as client:
+            if name == "a":
+                await client.create("/app", acl=acl)
+            async with LeaderElection(client, "/app/db", name) as hold:
+                await record.write(client, "/app/db", hold, record.Record(name, name, ""))
+            assert (await record.read(client, "/app/db")).identity == name
+            assert {it.scheme for it in (await client.get_acl("/app/db/active"))[0]} == {"digest"}

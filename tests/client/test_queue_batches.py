@@ -82,27 +82,25 @@ def outcomes(tmp_path, monkeypatch):
     return lambda: [line.split()[1] for line in path.read_text().splitlines()[1::2]]
 
 
-@pytest.mark.parametrize("batch", ["small", "large", "delayed", "first"])
+@pytest.mark.parametrize("batch", ["small", "large"])
 @in_virtual_time
 async def test_a_failed_guard_is_reported_as_refused_after_one_round_trip(cluster, outcomes, batch):
     """A former leader is cancelled after that round trip, which left its fencing untested."""
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q")
-        if batch != "first":
-            await queue.size()
+        await queue.size()
         txn = client.transaction().guard("/lost", 1).put("/checkpoint", b"")
         items = ITEMS if batch == "large" else ITEMS[:1]
         cluster.reply_delay_s = 0.1
         with pytest.raises(errors.GuardError), ExclusiveWork("lead", 1).effect():
-            await queue.put_all(items, txn, delay_s=int(batch == "delayed"), timeout_s=0.15)
+            await queue.put_all(items, txn, timeout_s=0.15)
         assert (outcomes(), await queue.size()) == (["refused"], 0)
 
 
 @in_virtual_time
-async def test_a_leader_that_is_deposed_while_its_batch_reads_the_acl_adds_nothing(cluster):
+async def test_a_leader_that_is_deposed_while_its_batch_prepares_the_queue_adds_nothing(cluster):
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q")
-        await queue.size()
         async with LeaderElection(client, "/leader", "a") as leadership:
             guard, cluster.reply_delay_s = leadership.guard(), 0.1
             asyncio.get_running_loop().call_later(0.05, cluster.remove, guard.path)
@@ -235,8 +233,8 @@ def acl_of(perms):
 
 @pytest.mark.parametrize(
     ("perms", "acl", "count"),
-    [(ALL, None, 3), (READ | CREATE, None, 2), (READ | CREATE, acl_of(READ | CREATE), 3)],
-    ids=["copied", "inherited", "given"],
+    [(ALL, None, 3), (READ | CREATE, None, 3), (READ | CREATE, acl_of(READ | CREATE), 3)],
+    ids=["admin", "hidden hashes", "given"],
 )
 @in_virtual_time
 async def test_a_batch_gets_the_acl_of_a_single_item(cluster, perms, acl, count):
@@ -260,17 +258,6 @@ async def test_a_repeated_batch_gets_the_acl_that_another_client_has_just_set(cl
         await admin.set_acl("/q/items", acl)
         for item in await queue.put_all(ITEMS):
             assert list((await client.get_acl(f"/q/items/{item}"))[0]) == acl
-
-
-@in_virtual_time
-async def test_a_batch_is_refused_if_the_acl_hides_its_password_hashes(cluster):
-    async with client_of(cluster) as client:
-        await client.add_auth("digest", "ann:secret")
-        await client.create("/app", acl=acl_of(READ | CREATE))
-        queue = WorkQueue(client, "/app/q")
-        with pytest.raises(errors.NoAuthError, match=r"queue an acl.*ADMIN.*write-acl"):
-            await queue.put_all(ITEMS)
-        assert await queue.size() == 0
 
 
 def test_the_blocking_client_reads_the_items_on_the_calling_thread(cluster):

@@ -219,16 +219,16 @@ async def test_number_of_round_trips_of_a_queue_in_use(cluster):
         assert await delays(queue.get()) == 4
 
 
-@pytest.mark.parametrize(("count", "acl", "trips"), [(2, None, 1), (3, OPEN, 1), (3, None, 2)])
+@pytest.mark.parametrize("acl", [None, OPEN])
 @in_virtual_time
-async def test_number_of_round_trips_of_a_guarded_batch(cluster, count, acl, trips):
+async def test_a_guarded_batch_takes_one_round_trip(cluster, acl):
     async with client_of(cluster) as client, Lock(client, "/lock") as hold:
         queue = WorkQueue(client, "/q", acl=acl)
         await queue.size()
         cluster.reply_delay_s = DELAY_MS / 1_000
         txn = client.transaction().add(hold.guard())
 
-        assert await delays(queue.put_all([b"job"] * count, txn)) == trips
+        assert await delays(queue.put_all([b"job"] * 3, txn)) == 1
 
 
 @pytest.mark.slow

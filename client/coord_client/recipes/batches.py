@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from itertools import islice
 from typing import Any
 
 from coord.model import requests as rq
-from coord.model.errors import BadArgumentsError, CoordError, TooLargeError, TransactionError
+from coord.model.errors import BadArgumentsError, TooLargeError, TransactionError
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.recipe_steps import Commit, cause_of, raise_failed_guard
 from coord_client.arguments import checked_data
@@ -63,38 +62,3 @@ def commit_with(client: Client, txn: Operations) -> Commit:
         return tuple(reply.body[len(first) :])
 
     return commit
-
-
-async def add_checking_guards(
-    client: Client, txn: Operations, add: Callable[[Commit], Awaitable[list[str]]]
-) -> list[str]:
-    """Run ``add``, whose commit follows other requests, while the server checks ``txn``'s guards.
-
-    A former leader thus gets its refusal in the first round trip. Otherwise its work would be
-    cancelled before the commit, and a test of fencing would see no outcome. The commit checks the
-    guards again.
-    """
-    commit = commit_with(client, txn)
-    guards = tuple(it for it in txn.request().operations if isinstance(it, rq.Guard))
-    if not guards:
-        return await add(commit)
-    is_checked = asyncio.Event()
-
-    async def commit_after_check(operations: tuple[rq.Operation, ...]) -> tuple[Any, ...]:
-        await is_checked.wait()
-        return await commit(operations)
-
-    adding = asyncio.ensure_future(add(commit_after_check))
-    try:
-        try:
-            await client.transaction().send(rq.Multi(guards), math.inf)
-        except TransactionError as error:
-            raise_failed_guard(error)
-        except CoordError:
-            pass  # The check changes nothing, so only the commit's error concerns the caller.
-        is_checked.set()
-        return await adding
-    finally:
-        # Retrieve the error of a finished task, which asyncio would otherwise log.
-        if not adding.cancel() and not adding.cancelled():
-            adding.exception()

@@ -55,11 +55,6 @@ class Directory:
         self._is_prepared = False
         self._preparing = asyncio.Lock()
 
-    @property
-    def is_prepared(self) -> bool:
-        """Whether :meth:`run` starts its step without first sending requests of its own."""
-        return self._is_prepared
-
     def __truediv__(self, name: str) -> str:
         return join(self.path, name)
 

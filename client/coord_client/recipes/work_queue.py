@@ -41,7 +41,7 @@ from coord_client.arguments import checked_data
 from coord_client.client import Client
 from coord_client.defaults import BACKOFF_S
 from coord_client.operations import Kind
-from coord_client.recipes.batches import add_checking_guards, checked_batch, commit_with, too_large
+from coord_client.recipes.batches import checked_batch, commit_with, too_large
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold, release_on_exit
@@ -359,10 +359,6 @@ class WorkQueue:
         committed together at most once. Raises TooLargeError unless they fit in one transaction:
         1,000 operations, of which each item is one, and 1 MiB including the paths.
 
-        Without the queue's ``acl``, a batch of more than two items takes a second round trip, to
-        read the queue's ACL. If that has ``digest`` entries, this takes ADMIN permission and, for a
-        user with roles, the ``write-acl`` grant. Otherwise NoAuthError is raised.
-
         :param items: The content of each item. If there are none, ``txn`` is still committed.
         :param txn: An uncommitted transaction, which is committed atomically with the items. A
             failed guard in it raises GuardError, and any other failed operation TransactionError.
@@ -389,17 +385,10 @@ class WorkQueue:
         _check_delay(delay_s)
         if not values and txn is None:
             return []
-
-        async def add(commit: Commit | None) -> list[str]:
-            step = partial(_add_items, self._dir, values, priority, delay_s, commit=commit)
-            return await self._dir.run(step, at_most_once=True)
-
+        commit = None if txn is None else commit_with(self._client, txn)
+        step = partial(_add_items, self._dir, values, priority, delay_s, commit=commit)
         async with self._dir.timeout("put to", timeout_s, definite=False):
-            if txn is None:
-                return await add(None)
-            if delay_s or not self._dir.is_prepared or self._dir.steps().reads_acl(len(values)):
-                return await add_checking_guards(self._client, txn, add)
-            return await add(commit_with(self._client, txn))
+            return await self._dir.run(step, at_most_once=True)
 
     @enterable
     async def get(self, timeout_s: float | None = None) -> Job:

@@ -16,13 +16,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coord.model.errors import NoNodeError
+from coord.model import inherit_rules
+from coord.model.acl import READ, WRITE, Acl
+from coord.model.errors import NoNodeError, TransactionError
 from coord.model.paths import join
 
 if TYPE_CHECKING:
     from coord_client import Client
     from coord_client.recipes import Hold
 
+_SHARED: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CREATORS),)
+"""Lets every participant replace the record, although an election needs no WRITE on its path."""
 NAME: Final = "active"
 
 
@@ -103,7 +107,13 @@ async def read(client: Client, path: str) -> Record | None:
 async def write(client: Client, path: str, hold: Hold, own: Record) -> None:
     """Create or replace the record as the leader. Raises TransactionError."""
     znode, data = join(path, NAME), replace(own, token=hold.token).encode()
-    await client.transaction().add(hold.guard()).put(znode, data).commit(math.inf)
+    try:
+        await client.transaction().add(hold.guard()).set(znode, data).commit(math.inf)
+    except TransactionError as error:
+        if NoNodeError.code not in error.results:
+            raise
+        txn = client.transaction().add(hold.guard()).create(znode, data, acl=_SHARED)
+        await txn.commit(math.inf)
 
 
 async def close(client: Client, path: str, record: Record, *, is_stopped: bool) -> None:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from coord_client import LeaderElection, WorkQueue, connect
+from coord_client import OPEN, LeaderElection, WorkQueue, connect, errors
 from tests.support.cluster.released_servers import Server
 
 pytestmark = pytest.mark.integration
@@ -28,12 +28,12 @@ async def test_released_consumer_takes_batches_from_a_released_server(released_s
     with Server(tmp_path / "data") as server:
         server.serve(released_source)
         async with (
-            connect(server.client, session_timeout_s=60) as client,
+            connect(server.client, session_timeout_s=60, default_acl=OPEN) as client,
             LeaderElection(client, "/leader", "a") as leadership,
         ):
             for batch in ("ba", "edcgf"):
                 txn = client.transaction().add(leadership.guard()).put("/checkpoint", b"")
-                ids = await WorkQueue(client, "/q").put_all(map(str.encode, batch), txn)
+                ids = await WorkQueue(client, "/q", acl=OPEN).put_all(map(str.encode, batch), txn)
                 expected += map(" ".join, zip(ids, batch, strict=True))
         consumer = await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", CONSUMER, server.client),
@@ -42,3 +42,20 @@ async def test_released_consumer_takes_batches_from_a_released_server(released_s
         )
         output, _ = await consumer.communicate()
     assert output.decode().splitlines() == expected
+
+
+async def test_a_transaction_that_a_released_server_cannot_resolve_asks_for_the_upgrade(
+    released_source, tmp_path
+):
+    with Server(tmp_path / "data") as server:
+        server.serve(released_source)
+        async with connect(server.client, session_timeout_s=60) as client:
+            await client.create("/app/a", make_parents=True)
+            for call in (
+                client.transaction().create("/app/b").create("/app/c").create("/app/d").commit,
+                client.transaction().put("/app/e/f", b"", make_parents=True).commit,
+                lambda: WorkQueue(client, "/q").put_all([b"1", b"2", b"3"]),
+            ):
+                with pytest.raises(errors.InvalidAclError, match="upgrade the servers first"):
+                    await call()
+            assert await client.children("/app") == ["a"]

@@ -86,7 +86,7 @@ async def claim_operations(
     directory: Directory, stored: JobState, history: History
 ) -> list[Operation]:
     """Return the operations that store ``history`` in the transaction that creates a run's znode.
-    New pages get that znode's ACL."""
+    That transaction chooses the ACL of new pages."""
     history, pages = history.split()
     operations = await _replacement(directory, stored, history, len(pages))
     if pages and await directory.stat("archive") is None:
