@@ -11,6 +11,7 @@ from aiohttp import web
 from coord.model import requests as rq
 from coord.model.acl import USER
 from coord.model.errors import BadArgumentsError, CompareError, NodeExistsError, NoNodeError
+from coord.model.new_znodes import FOLLOW_PARENT
 from coord.model.steps import Steps
 from coord.model.znode import INT32_MAX, INT32_MIN, Stat
 from coord.node.gateway.auth.disclosure import Disclosure
@@ -132,7 +133,7 @@ async def _value(call: Call) -> bytes:
 
 
 async def _set_or_create(call: Call, path: str, data: bytes) -> web.StreamResponse:
-    create = checked(rq.CREATE, path, data)
+    create = checked(rq.CREATE, path, data, FOLLOW_PARENT)
     for _ in range(RACES_MAX):
         try:
             reply, body = await perform(call, rq.Set(path, data, ANY))
@@ -274,7 +275,9 @@ ENDPOINTS: Final = (
             {}, {**STORED_VALUE, "mode": MODE, "ttl_ms": COUNT, "acl": ACL, "make_parents": FLAG}
         ),
         statuses=(201,),
-        notes="This fails with 409 if the znode exists.",
+        notes="This fails with 409 if the znode exists. Without `acl`, the znode copies its"
+        " parent's ACL, and its creator gets any permission that it lacks, except `admin`. Missing"
+        " parents always get their ACL in that way, as does a znode that a PUT creates.",
     ),
     Endpoint(
         "DELETE",

@@ -98,7 +98,8 @@ ENDPOINTS: Final = (
         body=obj({"operations": array(_OPERATION)}),
         notes="A `compare` tests a `field` against an `operand`, by default for equality. The"
         " operand is a boolean for `exists`, a string in the operation's `encoding` for `value`,"
-        " and an integer for the other fields.",
+        " and an integer for the other fields. A `create` without `acl` copies its parent's ACL,"
+        " as `POST /v1/nodes/{path}` does.",
     ),
     Endpoint(
         "POST",

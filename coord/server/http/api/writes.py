@@ -17,6 +17,7 @@ from coord.model.errors import (
     from_code,
 )
 from coord.model.limits import TXN_OPERATIONS_MAX
+from coord.model.new_znodes import FOLLOW_PARENT, explained
 from coord.model.steps import Steps
 from coord.model.znode import CreateMode
 from coord.protocol.native.client import Reply
@@ -59,7 +60,7 @@ def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
     mode = mode_of(body)
     acl = yield from acl_of(member(body, "acl", list, None))
     data = yield from value_of(body)
-    return path, data, acl, int(mode), member(body, "ttl_ms", int, 0)
+    return path, data, acl or FOLLOW_PARENT, int(mode), member(body, "ttl_ms", int, 0)
 
 
 def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
@@ -139,7 +140,10 @@ async def perform(call: Call, write: Any, guard: rq.Guard | None = None) -> tupl
         raise NoAuthError("an ephemeral znode requires a session: open one (POST /v1/sessions)")
     seq = sequence_of(call.request)
     if guard is None:
-        reply = await _write(call, write, seq)
+        try:
+            reply = await _write(call, write, seq)
+        except (NoAuthError, TransactionError) as error:
+            raise explained(write, error) from None
         return reply, reply.body
     try:
         reply = await _write(call, rq.Multi((guard, write)), seq)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from coord.model.acl import OPEN
 from coord.model.errors import LimitError, NodeExistsError, NoNodeError
+from coord.model.new_znodes import FOLLOW_PARENT
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create
 
@@ -21,7 +21,8 @@ PARENTS_MAX: Final = 100
 async def create_with_parents(caller: Caller, create: Create) -> Reply:
     """Create a znode and its missing ancestors, and return the reply to ``create``.
 
-    The new ancestors remain even if ``create`` fails. Raises CoordError.
+    The new ancestors follow their parents' ACLs, and remain even if ``create`` fails. Raises
+    CoordError.
     """
     try:
         return await caller.write_one(create)
@@ -51,4 +52,4 @@ async def _made(caller: Caller, path: str) -> bool:
 
 
 def _plain(path: str) -> Create:
-    return Create(path, b"", OPEN, 0, 0)
+    return Create(path, b"", FOLLOW_PARENT, 0, 0)

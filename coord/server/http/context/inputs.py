@@ -203,8 +203,7 @@ class Inputs:
         is_upsert = "value" in own and FLAGS.get(self._request.query.get("create", "false").lower())
         if ("acl" in own or is_upsert) and found.get("acl", True) in (None, []):
             # Omit the ``at`` prefix, so that a long transaction warns only once.
-            result = "open to everyone" if "mode" in own or is_upsert else "given an inherited ACL"
-            self.warn(f"acl is empty, so what the request creates is {result}")
+            self.warn("acl is empty, so what the request creates is given an inherited ACL")
         if "dry_run" in own and found.get("dry_run", True) is None:
             self.warn("dry_run is null, so the change was made")
         if "permissions" in own and found.get("password") == "" and self._route.method == "PUT":

@@ -283,7 +283,7 @@ async def test_an_empty_condition_outside_the_schema_has_a_warning(api, own, emp
 @pytest.mark.parametrize("empty", [None, []])
 async def test_a_put_that_may_create_warns_of_an_empty_acl(api, empty):
     told = await api.ask("PUT", "/v1/nodes/t?create=true", {"value": "x", "acl": empty})
-    assert "open to everyone" in told.json["warnings"][0]
+    assert "inherited" in told.json["warnings"][0]
     assert [it["scheme"] for it in (await api.get("/v1/acl/t"))["acl"]] == ["world"]
 
 
@@ -293,17 +293,17 @@ async def test_an_empty_acl_has_a_warning_that_describes_the_resulting_acl(api, 
     await api.post("/v1/nodes/p", {"acl": private})
     body = {"acl": empty}
     creates = [body | {"op": "create", "path": f"/p/t{it}"} for it in range(30)]
-    for url, sent, path, is_open in (
-        ("nodes/p/n", body, "p/n", True),
-        ("transactions", {"operations": creates}, "p/t0", True),
-        ("locks/p/l", body, "p/l/holder", False),
-        ("elections/p/e", body, "p/e/holder", False),
-        ("services/p/s", body | {"name": "a"}, "p/s/a", False),
+    for url, sent, path in (
+        ("nodes/p/n", body, "p/n"),
+        ("transactions", {"operations": creates}, "p/t0"),
+        ("locks/p/l", body, "p/l/holder"),
+        ("elections/p/e", body, "p/e/holder"),
+        ("services/p/s", body | {"name": "a"}, "p/s/a"),
     ):
         (warning,) = (await api.post(f"/v1/{url}", sent, headers=own))["warnings"]
-        assert ("open to everyone" if is_open else "inherited") in warning
+        assert "inherited" in warning
         schemes = {it["scheme"] for it in (await api.get(f"/v1/acl/{path}"))["acl"]}
-        assert schemes == {"world" if is_open else "ip"}, url
+        assert schemes == {"ip"}, url
     assert "warnings" not in await api.post("/v1/transactions", {"operations": [SET | body]})
 
 

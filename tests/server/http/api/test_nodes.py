@@ -248,6 +248,25 @@ async def test_null_fields_and_an_empty_acl_are_treated_as_omitted(api, acl):
     assert (await api.get("/v1/nodes/a"))["value"] == "x"
 
 
+async def test_new_znodes_follow_their_parent_and_a_refused_acl_change_is_explained(api):
+    own = [
+        {"scheme": "ip", "id": "127.0.0.1", "permissions": ["read", "write", "create", "delete"]}
+    ]
+    public = [{"scheme": "world", "id": "anyone", "permissions": ["read"]}]
+    await api.post("/v1/nodes/p", {"acl": own})
+    await api.post("/v1/nodes/p/posted", {})
+    await api.ask("PUT", "/v1/nodes/p/put?create=true", {"value": "x"})
+    await api.post("/v1/nodes/p/a/b/public", {"acl": public, "make_parents": True})
+    creates = [{"op": "create", "path": it} for it in ("/p/t", "/p/t/u", "/p/t/u/v")]
+    await api.post("/v1/transactions", {"operations": creates})
+
+    for name in ("posted", "put", "a", "a/b", "t", "t/u", "t/u/v"):
+        assert (await api.get(f"/v1/acl/p/{name}"))["acl"] == own, name
+    assert (await api.get("/v1/acl/p/a/b/public"))["acl"] == public
+    refused = await api.refused("PUT", "/v1/acl/p/posted", {"acl": public})
+    assert "give the ACL with the create" in refused.json["detail"]
+
+
 async def test_transactions_are_all_or_nothing(api: Api) -> None:
     done = await api.post(
         "/v1/transactions",
