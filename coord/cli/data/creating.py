@@ -32,12 +32,12 @@ class NewZnode(NamedTuple):
 
 
 async def create(target: Target, client: Client, new: NewZnode, inherit: bool | None) -> Created:
-    """Create the znode. Run this in ``protection.call``, which can ask the user to confirm."""
-    acl = await _chosen_acl(target, client, new, inherit)
+    """Create the znode. ``inherit`` is the value of ``protection.inherit_option``."""
     attempt = partial(client.create, new.path, new.data, mode=new.mode, ttl_s=new.ttl_s)
-    if acl == OPEN:
+    if inherit is None:
         return await attempt(make_parents=new.parents)
-    # Create the ancestors here: ``make_parents`` would give them the open ACL.
+    acl = await _inheriting_acl(target, client, new) if inherit else OPEN
+    # Create the ancestors here: ``make_parents`` would give them the default ACL.
     for _ in range(RACES_MAX if new.parents else 0):
         with suppress(NoNodeError):
             return await attempt(acl=acl)
@@ -51,7 +51,7 @@ async def create(target: Target, client: Client, new: NewZnode, inherit: bool | 
 
 
 async def put(target: Target, client: Client, new: NewZnode, inherit: bool | None) -> Stat:
-    """Set or create the znode. Try setting first, since that needs no check of the parent's ACL."""
+    """Set or create the znode."""
     for _ in range(RACES_MAX):
         with suppress(NoNodeError):
             return await client.set(new.path, new.data)
@@ -60,18 +60,12 @@ async def put(target: Target, client: Client, new: NewZnode, inherit: bool | Non
     return await client.set(new.path, new.data)
 
 
-async def _chosen_acl(
-    target: Target, client: Client, new: NewZnode, inherit: bool | None
-) -> tuple[Acl, ...]:
-    source = None if inherit is False else await _nearest_ancestor(target, client, new)
-    if inherit:
-        caller = await Caller.of(client)
-        if source and not await _is_refused(target, client, new, source):
-            protection.warn_of_lockout(target, caller, new.path, source)
-        return (caller.inherit_rule,)
-    if source and source.is_protected and not await _is_refused(target, client, new, source):
-        protection.report_opening(target, protection.describe_opening(new.path, source))
-    return OPEN
+async def _inheriting_acl(target: Target, client: Client, new: NewZnode) -> tuple[Acl, ...]:
+    caller = await Caller.of(client)
+    source = None if caller.is_named else await _nearest_ancestor(target, client, new)
+    if source and not await _is_refused(target, client, new, source):
+        protection.warn_of_lockout(target, caller, new.path, source)
+    return (caller.inherit_rule,)
 
 
 def _server_path(client: Client, new: NewZnode) -> str:
@@ -93,7 +87,7 @@ async def _nearest_ancestor(target: Target, client: Client, new: NewZnode) -> So
 
 
 async def _is_refused(target: Target, client: Client, new: NewZnode, source: Source) -> bool:
-    """Whether the create is known to fail, so that a question or warning would only confuse."""
+    """Whether the create is known to fail, so that a warning would only confuse."""
     if not source.is_protected:
         return False
     try:

@@ -1,15 +1,11 @@
-"""Warn before leaving a new znode more open than its parent, and offer the parent's ACL.
-
-An ACL covers only its own znode, and a new znode is open by default. The user is prompted if
-possible. Otherwise the write proceeds with a warning.
-"""
+"""Reads and describes ACLs for the commands, and defines the option --inherit-acl."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
@@ -28,8 +24,6 @@ from coord_client.operations import Kind
 if TYPE_CHECKING:
     from coord_client import Client
 
-T = TypeVar("T")
-
 EXACT_COPY: Final = Acl(CREATE, inherit_rules.SCHEME, inherit_rules.CREATORS)
 """An ACL entry that makes the server copy the parent's ACL unchanged. It asks the server to add
 CREATE for the identities that already have CREATE, which changes nothing."""
@@ -40,7 +34,9 @@ inherit_option: Final = click.option(
     "--inherit-acl/--no-inherit-acl",
     "inherit",
     default=None,
-    help="Give new znodes their parent's ACL, or else the open ACL without a question or warning.",
+    help="New znodes copy their parent's ACL, and by default you get any permission that you lack,"
+    " except admin. --inherit-acl adds only read and write, and only if you have logged in."
+    " --no-inherit-acl opens new znodes to everyone.",
 )
 
 
@@ -105,13 +101,6 @@ def listed(entries: Sequence[Acl]) -> str:
     return f"{shown} and {more} more" if more > 0 else shown
 
 
-def describe_opening(path: str, source: Source) -> str:
-    other = "the znode that it replaces" if path == source.name else source.name
-    if source.acl is None:
-        return f"{path} will be open to everyone, perhaps unlike {other}, whose ACL you cannot read"
-    return f"{path} will be open to everyone, unlike {other} ({listed(source.acl)})"
-
-
 def warn_of_lockout(target: Target, caller: Caller, path: str, source: Source) -> None:
     """Warn an anonymous user if the inherited ACL may deny them READ or WRITE."""
     if not caller.is_named and (source.acl is None or caller.lacks(source.acl, READ, WRITE)):
@@ -120,34 +109,6 @@ def warn_of_lockout(target: Target, caller: Caller, path: str, source: Source) -
             f" {path}; a caller who has logged in keeps these permissions",
             as_json=target.as_json,
         )
-
-
-class _QuestionError(Exception):
-    """Raised to close the session before a prompt. The prompt would block the heartbeats."""
-
-
-def report_opening(target: Target, text: str, *, can_inherit: bool = True) -> None:
-    """Warn about an open ACL, or make ``call`` prompt the user. Call this before any write."""
-    if can_ask(target):
-        raise _QuestionError(text, can_inherit)
-    offer = "add --inherit-acl to protect it, or" if can_inherit else "add"
-    output.warn(f"{text}; {offer} --no-inherit-acl to accept this", as_json=target.as_json)
-
-
-def call(
-    target: Target, inherit: bool | None, body: Callable[[Client, bool | None], Awaitable[T]]
-) -> T:
-    """Run ``body``. If it needs the user's choice, ask and run it again with the answer."""
-    try:
-        return context.call(target, lambda client: body(client, inherit))
-    except _QuestionError as question:
-        text, can_inherit = question.args
-    output.note(text)
-    if can_inherit:
-        inherit = click.confirm("Protect it with that ACL instead?", default=True, err=True)
-    else:
-        inherit = not click.confirm("Continue?", abort=True, err=True)
-    return context.call(target, lambda client: body(client, inherit))
 
 
 def can_ask(target: Target) -> bool:

@@ -69,7 +69,7 @@ def txn_command(target: Target, operations: tuple[str, ...], inherit: bool | Non
     if not parsed:
         raise click.UsageError("a transaction needs at least one operation")
 
-    async def commit(client: Client, inherit: bool | None) -> list[Result]:
+    async def commit(client: Client) -> list[Result]:
         chosen = await txn_acls.with_chosen_acls(target, client, parsed, inherit)
         txn = client.transaction()
         for operation in chosen:
@@ -77,7 +77,7 @@ def txn_command(target: Target, operations: tuple[str, ...], inherit: bool | Non
         return list(await txn.commit())
 
     try:
-        results = protection.call(target, inherit, commit)
+        results = context.call(target, commit)
     except TransactionError as error:
         _explain(target, parsed, error)
         raise

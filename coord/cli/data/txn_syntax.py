@@ -9,8 +9,8 @@ from typing import Final
 
 from coord.cli.data import txn_words
 from coord.model import paths
-from coord.model.acl import OPEN
 from coord.model.errors import BadArgumentsError
+from coord.model.new_znodes import FOLLOW_PARENT
 from coord.model.requests import Check, Compare, Create, Delete, Guard, Operation, Set
 from coord.model.user_input import trim_path
 from coord.model.znode import CreateMode
@@ -169,9 +169,8 @@ def _create(words: list[str]) -> Operation:
         words[sequential:], "create [-s] PATH [VALUE]", 1, 2, sequential=sequential
     )
     mode = CreateMode.PERSISTENT_SEQUENTIAL if sequential else CreateMode.PERSISTENT
-    return Create(
-        path, value[0].encode(errors="surrogateescape") if value else b"", OPEN, int(mode), 0
-    )
+    data = value[0].encode(errors="surrogateescape") if value else b""
+    return Create(path, data, FOLLOW_PARENT, int(mode), 0)
 
 
 def _set(words: list[str]) -> Operation:

@@ -69,14 +69,14 @@ def set_command(
         raise click.UsageError("give VALUE, - for standard input, or '' for an empty value")
     data = value_of(value, file, as_json=target.as_json)
 
-    async def write(client: Client, inherit: bool | None) -> Stat:
+    async def write(client: Client) -> Stat:
         if create:
             return await creating.put(
                 target, client, creating.NewZnode(path, data, parents), inherit
             )
         return await client.set(path, data, version=version)
 
-    stat = protection.call(target, inherit, write)
+    stat = context.call(target, write)
     if target.as_json:
         output.json_line({"path": path, "stat": output.stat_fields(stat)})
     else:
@@ -149,15 +149,14 @@ def create_command(
 ) -> None:
     r"""Create a znode at PATH with VALUE (- reads standard input) and print its path.
 
-    By default, a new znode is open to everyone. Below a protected parent, the command asks first,
-    or warns if it cannot ask, unless you add --inherit-acl or --no-inherit-acl.
+    The new znode copies its parent's ACL, so it is protected if its parent is.
 
     \b
     Examples:
       coord create --parents /app/config v1
       coord create --sequential /app/job- resize
       coord create --ttl 2h /app/maintenance
-      coord create --inherit-acl /app/password --file password.txt
+      coord create /app/password --file password.txt
     """
     mode = _mode(ephemeral=ephemeral, sequential=sequential, container=container, ttl_s=ttl_s)
     if path.endswith("/") and not sequential:
@@ -165,7 +164,7 @@ def create_command(
     data = value_of(value, file, as_json=target.as_json)
     new = creating.NewZnode(path, data, parents, mode, ttl_s)
 
-    async def create(client: Client, inherit: bool | None) -> bool:
+    async def create(client: Client) -> bool:
         created = await creating.create(target, client, new, inherit)
         if value is None and file is None and has_input():
             remedy = "as VALUE, give - to store standard input, or '' for an empty value"
@@ -176,7 +175,7 @@ def create_command(
             output.echo(created.path)
         return not ephemeral or await _keep(client, created)
 
-    if not protection.call(target, inherit, create):
+    if not context.call(target, create):
         click.get_current_context().exit(exits.TEMPORARY)
 
 

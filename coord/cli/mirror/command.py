@@ -207,8 +207,7 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
     files that a pod sees. Empty directories, special files and permissions are not copied.
 
-    New znodes inherit their parent's ACL. They are created one at a time if that ACL is unreadable,
-    grants CREATE without READ and WRITE, or has passwords and you lack ADMIN.
+    New znodes inherit their parent's ACL.
 
     \b
     Example:

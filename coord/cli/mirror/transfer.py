@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from coord.cli.data.protection import EXACT_COPY, Caller, listed
+from coord.cli.data.protection import Caller, listed
 from coord.cli.data.revert.undo import command_line
 from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory, Options
@@ -18,26 +18,22 @@ from coord.cli.mirror.plan import Files, Plan, Step, below
 from coord.file_lookup import exists
 from coord.model import inherit_rules
 from coord.model.acl import CREATE, READ, WRITE, Acl
-from coord.model.errors import NoAuthError, NodeExistsError, NoNodeError, OperationTimeoutError
+from coord.model.errors import NoAuthError, NoNodeError, OperationTimeoutError
 from coord.model.exposure import newly_granted
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create, GetAcl
 from coord_client import CachedNode, Client, CreateMode, ReadLevel, TreeCache
 from coord_client.operations import Kind
+from coord_client.subtree import create_above
 
 POLL_S: Final = 0.5
 SETTLE_POLLS_MAX: Final = 10
 """A directory that never stops changing is pushed after this many polls."""
 OPERATION_BYTES: Final = 128
-"""An upper bound on the encoded size of an operation or its result, without path, data and ACL."""
-ACL_ENTRY_BYTES: Final = 16
-"""An upper bound on an encoded ACL entry, apart from its id."""
+"""An upper bound on the encoded size of an operation or its result, without path and data."""
 INHERIT: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CALLER),)
 """Makes the server copy the parent's ACL and grant this client READ and WRITE for later updates."""
-_BY_SERVER: Final = (INHERIT, (EXACT_COPY,))
-
-Acls = dict[str, tuple[Acl, ...]]
 
 
 class Transfer(ABC):
@@ -172,15 +168,11 @@ class Push(Transfer):
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
         await self._warn_of_emptying(steps)
+        acl = await self._new_acl(steps)
         if steps and steps[0].name == ROOT:
-            await self._create_ancestors()
-        acls = await self._new_acls(steps)
-        # Send a create on its own if it asks the server to copy the parent's ACL. In a transaction,
-        # the server does that only for the last two operations, and the parent must already exist.
-        alone = [[step] for step in steps if acls.get(step.name) in _BY_SERVER]
-        rest = [step for step in steps if acls.get(step.name) not in _BY_SERVER]
-        for batch in (*alone, *self._batches(rest, acls)):
-            await self._commit(batch, acls)
+            await self._create_ancestors(acl)
+        for batch in self._batches(steps):
+            await self._commit(batch, acl)
             for step in batch:
                 yield step
 
@@ -198,34 +190,32 @@ class Push(Transfer):
             )
         self._is_emptying = is_emptying
 
-    async def _new_acls(self, steps: list[Step]) -> Acls:
-        """The ACL for each znode to create, by step name. ``steps`` must list parents first."""
-        by_name: Acls = {}
-        by_parent: Acls = {}
-        for step in steps:
-            if step.action == "create":
-                path = self._client.server_path(self.destination(step))
-                if (parent := parent_of(path)) not in by_parent:
-                    by_parent[parent] = await self._acl_below(parent)
-                by_name[step.name] = by_parent[path] = by_parent[parent]
-        return by_name
-
-    async def _acl_below(self, server_path: str) -> tuple[Acl, ...]:
-        """The ACL for a new child of ``server_path``: a copy of the parent's ACL, or an entry that
-        asks the server to make the copy."""
-        try:
-            entries, _ = await self._send(GetAcl(server_path, ReadLevel.LINEARIZABLE), Kind.READ)
-        except NoAuthError:
-            entries = ()
-        visible = tuple(Acl(*entry) for entry in entries)
-        if visible and inherit_rules.is_exact_copy(visible, *INHERIT):
-            return visible
+    async def _new_acl(self, steps: list[Step]) -> tuple[Acl, ...]:
+        """The ACL to send with each create, which asks the server to copy the parent's."""
+        paths = {
+            self._client.server_path(self.destination(it)) for it in steps if it.action == "create"
+        }
+        if not paths:
+            return INHERIT
         caller = await Caller.of(self._client)
         if self._inherit:
             return (caller.inherit_rule,)
-        if not caller.is_named and caller.lacks(visible, READ, WRITE):
-            self._warn_of_widening(caller, visible)
+        for parent in () if caller.is_named else sorted({*map(parent_of, paths)} - paths):
+            if caller.lacks(visible := await self._nearest_acl(parent), READ, WRITE):
+                self._warn_of_widening(caller, visible)
         return INHERIT
+
+    async def _nearest_acl(self, path: str) -> tuple[Acl, ...]:
+        """The ACL of the znode or of its nearest existing ancestor; empty if it is unreadable."""
+        while True:
+            try:
+                entries, _ = await self._send(GetAcl(path, ReadLevel.LINEARIZABLE), Kind.READ)
+            except NoNodeError:
+                path = parent_of(path)
+            except NoAuthError:
+                return ()
+            else:
+                return tuple(Acl(*entry) for entry in entries)
 
     def _warn_of_widening(self, caller: Caller, parent: tuple[Acl, ...]) -> None:
         """Warn if new znodes will be more open than their parent. If this client is anonymous, the
@@ -240,17 +230,17 @@ class Push(Transfer):
                 " can update them; log in, or add --inherit-acl to copy the ACL exactly"
             )
 
-    async def _create_ancestors(self) -> None:
-        paths = [parent_of(self._client.server_path(self._cache.path))]
-        acl = None
-        while acl is None:
-            try:
-                acl = await self._acl_below(paths[-1])
-            except NoNodeError:
-                paths.append(parent_of(paths[-1]))
-        for path in reversed(paths[:-1]):
-            with contextlib.suppress(NodeExistsError):
-                await self._send(Create(path, b"", acl, CreateMode.PERSISTENT, 0), Kind.WRITE)
+    async def _create_ancestors(self, acl: tuple[Acl, ...]) -> None:
+        # Check the parent first, because a create is refused without CREATE even if it exists.
+        path = self._client.server_path(self._cache.path)
+        try:
+            with contextlib.suppress(NoAuthError):
+                await self._send(GetAcl(parent_of(path), ReadLevel.LINEARIZABLE), Kind.READ)
+        except NoNodeError:
+            mode = CreateMode.PERSISTENT
+            await create_above(
+                lambda it: self._send(Create(it, b"", acl, mode, 0), Kind.WRITE), path
+            )
 
     async def _send(self, request: Create | GetAcl, kind: Kind) -> tuple[Any, ...]:
         """Send a raw request, which can reach znodes above the chroot."""
@@ -260,13 +250,12 @@ class Push(Transfer):
         except TimeoutError:
             raise OperationTimeoutError(f"the request for {request.path} timed out") from None
 
-    def _batches(self, steps: list[Step], acls: Acls) -> Iterator[list[Step]]:
+    def _batches(self, steps: list[Step]) -> Iterator[list[Step]]:
         batch: list[Step] = []
         total = 0
         for step in steps:
             path = self._client.server_path(self.destination(step))
             size = OPERATION_BYTES + len(path.encode()) + len(step.data or b"")
-            size += sum(ACL_ENTRY_BYTES + len(each.id.encode()) for each in acls.get(step.name, ()))
             if batch and (total + size > TXN_BYTES_MAX or len(batch) == TXN_OPERATIONS_MAX):
                 yield batch
                 batch, total = [], 0
@@ -275,20 +264,20 @@ class Push(Transfer):
         if batch:
             yield batch
 
-    async def _commit(self, batch: list[Step], acls: Acls) -> None:
+    async def _commit(self, batch: list[Step], acl: tuple[Acl, ...]) -> None:
         first = batch[0]
         # Send a lone create or update directly: a large value may not fit in a transaction.
         if len(batch) == 1 and first.action != "delete":
             path, data = self.destination(first), first.data or b""
             if first.action == "create":
-                await self._client.create(path, data, acl=acls[first.name])
+                await self._client.create(path, data, acl=acl)
             else:
                 await self._client.set(path, data)
             return
         txn = self._client.transaction()
         for step in batch:
             if step.action == "create":
-                txn.create(self.destination(step), step.data or b"", acl=acls[step.name])
+                txn.create(self.destination(step), step.data or b"", acl=acl)
             elif step.action == "update":
                 txn.set(self.destination(step), step.data or b"")
             else:

@@ -170,7 +170,7 @@ def test_push_inherits_the_acl(client, coord_cluster, perms):
     once(line)
     paths = [f"/top/safe/new{name}" for name in ("", "/m", "/m/a", "/m/d", "/m/d/b", "/m/d/c")]
     assert [list(client.get_acl(path)[0]) for path in paths] == [acl] * 6
-    assert len({client.exists(path).czxid for path in paths[1:]}) == (1 if perms == ALL else 5)
+    assert len({client.exists(path).czxid for path in paths[1:]}) == 1
 
     wider = [*acl, Acl(READ, "world", "anyone")]
     client.set_acl("/top/safe/new/m/d", wider)
