@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Any, Final, Protocol
 
+from coord.model.acl_advice import explained
 from coord.model.errors import (
     OK,
     ConnectionLostError,
@@ -13,7 +14,6 @@ from coord.model.errors import (
     OperationTimeoutError,
     SessionExpiredError,
 )
-from coord.model.new_znodes import explained
 from coord.model.requests import RESULT_OF, Admin, Exists, Get, Request
 from coord.protocol.native.client import Reply
 from coord_client.resent_reads import LaterWrite, ResentRead

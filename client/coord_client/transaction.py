@@ -8,8 +8,8 @@ from typing import Any, Self
 
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, MisuseError, TooLargeError
+from coord.model.inherit_rules import INHERITED
 from coord.model.limits import TXN_OPERATIONS_MAX
-from coord.model.new_znodes import FOLLOW_PARENT
 from coord.model.requests import (
     Check,
     Compare,
@@ -47,7 +47,7 @@ class Operations:
         self,
         full: Callable[[str], str],
         strip: Callable[[str], str],
-        default_acl: tuple[Acl, ...] = FOLLOW_PARENT,
+        default_acl: tuple[Acl, ...] = INHERITED,
     ) -> None:
         """``full`` and ``strip`` add and remove the chroot."""
         self.full = full
@@ -206,7 +206,7 @@ class Transaction(Operations):
         send: Callable[[Multi, float | None], Awaitable[Reply]],
         full: Callable[[str], str],
         strip: Callable[[str], str],
-        default_acl: tuple[Acl, ...] = FOLLOW_PARENT,
+        default_acl: tuple[Acl, ...] = INHERITED,
     ) -> None:
         super().__init__(full, strip, default_acl)
         self.send = send

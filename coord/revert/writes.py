@@ -50,13 +50,7 @@ def batched(steps: Iterator[Step]) -> Iterator[rq.Write]:
     """Pack steps, in order, into requests that fit the server's limits."""
     batch: list[rq.Operation] = []
     size = 0
-    for step in _separated(steps):
-        if isinstance(step, rq.Create):
-            if batch:
-                yield rq.Multi(tuple(batch))
-            yield step
-            batch, size = [], 0
-            continue
+    for step in steps:
         added = sum(map(_bytes_of, step))
         if batch and (len(batch) + len(step) > TXN_OPERATIONS_MAX or size + added > TXN_BYTES_MAX):
             yield rq.Multi(tuple(batch))
@@ -178,18 +172,6 @@ def _step(plan: Plan, item: Item) -> Step:
         return tuple(changes)
     # Compare mzxid, because a version would also match a deleted and recreated znode.
     return (rq.Compare(path, "mzxid", "=", now.stat.mzxid), *changes)
-
-
-def _separated(steps: Iterator[Step]) -> Iterator[Step | rq.Create]:
-    """Yield the steps, splitting off a leading create that inherits its ACL. It is sent alone: the
-    server copies the parent's ACL before applying a transaction, which might create the parent."""
-    for step in steps:
-        first = step[0]
-        if isinstance(first, rq.Create) and first.acl == _INHERITED:
-            yield first
-            yield from filter(None, [step[1:]])
-        else:
-            yield step
 
 
 def _advance(path: str, count: int) -> Iterator[Step]:

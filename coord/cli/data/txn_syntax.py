@@ -10,7 +10,7 @@ from typing import Final
 from coord.cli.data import txn_words
 from coord.model import paths
 from coord.model.errors import BadArgumentsError
-from coord.model.new_znodes import FOLLOW_PARENT
+from coord.model.inherit_rules import INHERITED
 from coord.model.requests import Check, Compare, Create, Delete, Guard, Operation, Set
 from coord.model.user_input import trim_path
 from coord.model.znode import CreateMode
@@ -170,7 +170,7 @@ def _create(words: list[str]) -> Operation:
     )
     mode = CreateMode.PERSISTENT_SEQUENTIAL if sequential else CreateMode.PERSISTENT
     data = value[0].encode(errors="surrogateescape") if value else b""
-    return Create(path, data, FOLLOW_PARENT, int(mode), 0)
+    return Create(path, data, INHERITED, int(mode), 0)
 
 
 def _set(words: list[str]) -> Operation:

@@ -207,7 +207,7 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
     files that a pod sees. Empty directories, special files and permissions are not copied.
 
-    New znodes inherit their parent's ACL.
+    New znodes copy their parent's ACL, and you get any permission that you lack, except admin.
 
     \b
     Example:

@@ -10,16 +10,15 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from coord.cli.data.protection import Caller, listed
+from coord.cli.data.protection import Caller
 from coord.cli.data.revert.undo import command_line
 from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory, Options
 from coord.cli.mirror.plan import Files, Plan, Step, below
 from coord.file_lookup import exists
-from coord.model import inherit_rules
-from coord.model.acl import CREATE, READ, WRITE, Acl
+from coord.model.acl import Acl
 from coord.model.errors import NoAuthError, NoNodeError, OperationTimeoutError
-from coord.model.exposure import newly_granted
+from coord.model.inherit_rules import INHERITED
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create, GetAcl
@@ -32,8 +31,6 @@ SETTLE_POLLS_MAX: Final = 10
 """A directory that never stops changing is pushed after this many polls."""
 OPERATION_BYTES: Final = 128
 """An upper bound on the encoded size of an operation or its result, without path and data."""
-INHERIT: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CALLER),)
-"""Makes the server copy the parent's ACL and grant this client READ and WRITE for later updates."""
 
 
 class Transfer(ABC):
@@ -143,7 +140,6 @@ class Push(Transfer):
         self._inherit = inherit
         self._hosts = hosts
         self._is_emptying = False
-        self._warned: set[tuple[Acl, ...]] = set()
 
     async def prepare(self) -> Plan:
         """Compare the two sides, once the cache includes this client's earlier writes."""
@@ -168,7 +164,7 @@ class Push(Transfer):
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
         await self._warn_of_emptying(steps)
-        acl = await self._new_acl(steps)
+        acl = ((await Caller.of(self._client)).inherit_rule,) if self._inherit else INHERITED
         if steps and steps[0].name == ROOT:
             await self._create_ancestors(acl)
         for batch in self._batches(steps):
@@ -189,46 +185,6 @@ class Push(Transfer):
                 f" to undo this, run: {command_line(self._hosts, words, recursive=True)}"
             )
         self._is_emptying = is_emptying
-
-    async def _new_acl(self, steps: list[Step]) -> tuple[Acl, ...]:
-        """The ACL to send with each create, which asks the server to copy the parent's."""
-        paths = {
-            self._client.server_path(self.destination(it)) for it in steps if it.action == "create"
-        }
-        if not paths:
-            return INHERIT
-        caller = await Caller.of(self._client)
-        if self._inherit:
-            return (caller.inherit_rule,)
-        for parent in () if caller.is_named else sorted({*map(parent_of, paths)} - paths):
-            if caller.lacks(visible := await self._nearest_acl(parent), READ, WRITE):
-                self._warn_of_widening(caller, visible)
-        return INHERIT
-
-    async def _nearest_acl(self, path: str) -> tuple[Acl, ...]:
-        """The ACL of the znode or of its nearest existing ancestor; empty if it is unreadable."""
-        while True:
-            try:
-                entries, _ = await self._send(GetAcl(path, ReadLevel.LINEARIZABLE), Kind.READ)
-            except NoNodeError:
-                path = parent_of(path)
-            except NoAuthError:
-                return ()
-            else:
-                return tuple(Acl(*entry) for entry in entries)
-
-    def _warn_of_widening(self, caller: Caller, parent: tuple[Acl, ...]) -> None:
-        """Warn if new znodes will be more open than their parent. If this client is anonymous, the
-        server adds READ and WRITE to the ACL entries that grant it CREATE."""
-        own = [it._replace(perms=READ | WRITE) for it in parent if not caller.lacks([it], CREATE)]
-        wider = newly_granted(own, parent)
-        if (wider or not parent) and parent not in self._warned:
-            self._warned.add(parent)
-            added = listed(wider) or "read and write for clients like you"
-            self._warn(
-                f"new znodes will be more open than their parent ({added}), so that later passes"
-                " can update them; log in, or add --inherit-acl to copy the ACL exactly"
-            )
 
     async def _create_ancestors(self, acl: tuple[Acl, ...]) -> None:
         # Check the parent first, because a create is refused without CREATE even if it exists.

@@ -146,12 +146,13 @@ def test_acl_set_does_not_copy_masked_hashes(world):
 
 
 @pytest.mark.parametrize("inherit", [False, True])
-def test_an_anonymous_mirror_push_warns_of_a_wider_acl_unless_it_inherits(world, tmp_path, inherit):
+def test_an_anonymous_mirror_push_gives_no_permission_to_others(world, tmp_path, inherit):
     parent = (ANN, Acl(CREATE | READ, "world", "anyone"))
     world.client.set_acl("/app", parent)
     (tmp_path / "a").write_text("v")
     flags = ["--inherit-acl"] if inherit else []
     result = world.run("mirror", "push", tmp_path, "/app", "--once", *flags)
 
-    assert ("more open than their parent (world:anyone:w)" in result.stderr) is not inherit
-    assert (acls_below(world) == {parent}) is inherit
+    own = () if inherit else (Acl(READ | WRITE | CREATE | DELETE, "ip", "127.0.0.1"),)
+    assert "warning" not in result.stderr
+    assert acls_below(world) == {(*parent, *own)}

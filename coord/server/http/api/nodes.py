@@ -11,7 +11,7 @@ from aiohttp import web
 from coord.model import requests as rq
 from coord.model.acl import USER
 from coord.model.errors import BadArgumentsError, CompareError, NodeExistsError, NoNodeError
-from coord.model.new_znodes import FOLLOW_PARENT
+from coord.model.inherit_rules import INHERITED
 from coord.model.steps import Steps
 from coord.model.znode import INT32_MAX, INT32_MIN, Stat
 from coord.node.gateway.auth.disclosure import Disclosure
@@ -133,7 +133,7 @@ async def _value(call: Call) -> bytes:
 
 
 async def _set_or_create(call: Call, path: str, data: bytes) -> web.StreamResponse:
-    create = checked(rq.CREATE, path, data, FOLLOW_PARENT)
+    create = checked(rq.CREATE, path, data, INHERITED)
     for _ in range(RACES_MAX):
         try:
             reply, body = await perform(call, rq.Set(path, data, ANY))

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from coord.model import requests as rq
+from coord.model.acl_advice import explained
 from coord.model.errors import (
     BY_CODE,
     BadArgumentsError,
@@ -16,8 +17,8 @@ from coord.model.errors import (
     TransactionError,
     from_code,
 )
+from coord.model.inherit_rules import INHERITED
 from coord.model.limits import TXN_OPERATIONS_MAX
-from coord.model.new_znodes import FOLLOW_PARENT, explained
 from coord.model.steps import Steps
 from coord.model.znode import CreateMode
 from coord.protocol.native.client import Reply
@@ -60,7 +61,7 @@ def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
     mode = mode_of(body)
     acl = yield from acl_of(member(body, "acl", list, None))
     data = yield from value_of(body)
-    return path, data, acl or FOLLOW_PARENT, int(mode), member(body, "ttl_ms", int, 0)
+    return path, data, acl or INHERITED, int(mode), member(body, "ttl_ms", int, 0)
 
 
 def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:

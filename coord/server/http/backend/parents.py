@@ -6,7 +6,7 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from coord.model.errors import LimitError, NodeExistsError, NoNodeError
-from coord.model.new_znodes import FOLLOW_PARENT
+from coord.model.inherit_rules import INHERITED
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create
 
@@ -52,4 +52,4 @@ async def _made(caller: Caller, path: str) -> bool:
 
 
 def _plain(path: str) -> Create:
-    return Create(path, b"", FOLLOW_PARENT, 0, 0)
+    return Create(path, b"", INHERITED, 0, 0)

@@ -1,4 +1,4 @@
-"""The ACL that callers send with a create by default, and advice on the refusals that it causes."""
+"""Adds advice to the refusals that a caller can get because its new znodes inherit their ACLs."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, Acl
+from coord.model.acl import ADMIN
 from coord.model.errors import (
     CoordError,
     InvalidAclError,
@@ -17,10 +17,6 @@ from coord.model.errors import (
 from coord.model.inherit_rules import CALLER, CREATORS, SCHEME
 from coord.model.paths import parent_of
 from coord.model.znode import CreateMode
-
-FOLLOW_PARENT: Final[tuple[Acl, ...]] = (Acl(ALL & ~ADMIN, SCHEME, CALLER),)
-"""Makes the server copy the parent's ACL, and give the creator the permissions that it lacks. ADMIN
-is left out, because it would reveal the copied password hashes."""
 
 _ACL_DENIES: Final = "does not allow this"
 _NEEDS_ADMIN: Final = (
