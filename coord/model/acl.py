@@ -105,7 +105,8 @@ def unpack(packed: bytes) -> tuple[Acl, ...]:
 
 class UnloadedAclError(Exception):
     """Raised when an operation needs a long ACL that is not cached. The operation has had no
-    effect. The argument is the stored ACL, which the caller loads before it retries."""
+    effect. The argument is the stored ACL, which the caller loads before it retries. In apply, a
+    second argument can hold steps that the caller must run first."""
 
 
 def loading_bytes(packed: bytes) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from coord.model.acl import ALL, CREATE, DELETE, READ, Acl
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, READ, Acl
 from coord.model.limits import ACL_ID_BYTES_MAX
 
 SCHEME: Final = "inherit"
@@ -17,9 +17,12 @@ them."""
 RECIPE_PATH: Final = Acl(READ | CREATE | DELETE, SCHEME, CREATORS)
 """The rule for a recipe's path. Identities with CREATE on the parent may read the path, and create
 and delete its children."""
+INHERITED: Final[tuple[Acl, ...]] = (Acl(ALL & ~ADMIN, SCHEME, CALLER),)
+"""The ACL of a create that names none. The znode copies its parent's ACL, and its creator gets any
+permission that it lacks, except ADMIN. Nobody else gains a permission."""
 INHERITING_MAX: Final = 2
-"""Only this many operations at the end of a transaction can inherit, which limits its ACL lookups.
-ACL validation refuses ``inherit`` anywhere else."""
+"""At feature level 7, apply resolves the rules of only this many operations at the end of a
+transaction."""
 
 
 def is_exact_copy(visible: tuple[Acl, ...], rule: Acl) -> bool:

@@ -1,4 +1,4 @@
-"""Apply resolves an inherited ACL to the result that the gateway computes."""
+"""A create with an ``inherit`` rule, at the current feature level and while level 7 is held."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, ALL, CREATE, OPEN, READ, WRITE, Acl
-from coord.model.errors import InvalidAclError
-from coord.model.inherit_rules import RECIPE_PATH
+from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError, TransactionError
+from coord.model.features import FEATURE_LEVEL, INHERIT_LEVEL
+from coord.model.inherit_rules import INHERITED, RECIPE_PATH
+from coord.model.znode import CreateMode
 from coord.node.gateway.auth.identity import digest_of
 from tests.support.node import zookeeper as zk
 from tests.support.node.accounts import change, logged_in
-from tests.support.node.inheriting import resolve_in
+from tests.support.node.inheriting import at_both_levels
 from tests.support.node.single import Single, create
 
 APP = ("digest", digest_of("app:secret"))
+OWN = ALL & ~ADMIN
 PARENTS = {
     "/open": OPEN,
     "/private": (Acl(ALL, *APP),),
@@ -24,8 +27,10 @@ PARENTS = {
     "/network": (Acl(CREATE, "ip", "198.51.100.0/24"), Acl(CREATE, "ip", "192.0.2.1")),
     "/merging": (Acl(CREATE, *APP), Acl(CREATE | READ, *APP)),
     "/closed": (Acl(READ, "world", "anyone"),),
+    "/long": (Acl(CREATE, "world", "anyone"), *(Acl(READ, "sasl", f"{n:020}") for n in range(99))),
 }
 RULES = [
+    *INHERITED,
     RECIPE_PATH,
     Acl(READ | WRITE, "inherit", "caller"),
     Acl(ADMIN, "inherit", "caller"),
@@ -33,73 +38,225 @@ RULES = [
 ]
 
 
-def writes_below(parent, rule):
-    child, other = rq.Create(f"{parent}/", b"", (rule,), 2, 0), rq.Check("/", -1)
-    yield child
-    yield rq.Multi((other, child, child))
-    yield rq.Multi((child, other, other))
-    yield rq.Multi((create(parent), child))
-    yield rq.Multi(
-        (rq.SetAcl(parent, OPEN, -1), child, rq.SetAcl(parent, PARENTS.get(parent, OPEN), -1))
-    )
+def child_of(parent, acl=INHERITED):
+    return rq.Create(f"{parent}/", b"", acl, int(CreateMode.PERSISTENT_SEQUENTIAL), 0)
 
 
-def outcomes(resolver, monkeypatch):
-    """The error or the created ACLs of every combination of a caller, a parent and a rule."""
-    resolve_in(resolver, monkeypatch)
-    single = Single(super_digest=digest_of("root:toor"))
+def inheriting(path):
+    return rq.Create(path, b"", INHERITED, 0, 0)
+
+
+def acl_of(single, path):
+    return single.node.reader.acl(path)[0]
+
+
+def populated(level):
+    """A server with PARENTS, and its callers by name."""
+    single = Single(super_digest=digest_of("root:toor"), feature_level=level)
     root = logged_in(single, b"root:toor")
     for path, acl in PARENTS.items():
         assert root.call(rq.Create(path, b"", acl, 0, 0)).code == 0
     change(root, "add_role", role="role", grants=[["/drop-box", "write"], ["/closed", "admin"]])
     change(root, "add_user", name="ann", add_roles=["role"])
     ann = logged_in(single, change(root, "create_token", name="ann"))
-    peers = [single.client(), logged_in(single, b"app:secret"), ann, root]
-    for peer, parent, rule in product(peers, [*PARENTS, "/missing"], RULES):
-        for write in writes_below(parent, rule):
+    app = logged_in(single, b"app:secret")
+    return single, {"anonymous": single.client(), "app": app, "ann": ann, "root": root}
+
+
+def writes_below(parent, rule, new):
+    child, other = child_of(parent, (rule,)), rq.Check("/", -1)
+    folder = rq.Create(f"{parent}/{new}", b"", (rule,), 0, 0)
+    inner = child_of(folder.path, (rule,))
+    yield child
+    yield rq.Multi((other, child, child))
+    yield rq.Multi((child, other, other))
+    yield rq.Multi((create(parent), child, rq.Check(parent, 7)))
+    yield rq.Multi((rq.SetAcl(parent, OPEN, -1), child, rq.SetAcl(parent, PARENTS[parent], -1)))
+    yield rq.Multi((folder._replace(path=f"{folder.path}-"), child_of(f"{folder.path}-", (rule,))))
+    yield rq.Multi(
+        (folder, rq.Delete(folder.path, -1), folder._replace(acl=PARENTS["/drop-box"]), inner)
+    )
+    yield child_of(f"{parent}/missing", (rule,))
+    yield rq.Multi((child_of(f"{parent}/missing", (rule,)), child, child))
+
+
+def outcomes(level):
+    """The error or the created ACLs of every combination of a caller, a parent and a rule."""
+    single, peers = populated(level)
+    for new, (peer, parent, rule) in enumerate(product(peers.values(), PARENTS, RULES)):
+        for write in writes_below(parent, rule, new):
             reply = peer.call(write)
             if reply.code:
-                yield write, reply.code, reply.body
+                yield write, reply.code, reply.body[1:]
                 continue
             results = [it[1:] for it in reply.body] if type(write) is rq.Multi else [reply.body]
-            yield write, 0, [single.node.reader.acl(it[0])[0] for it in results if len(it) == 2]
+            yield write, 0, [acl_of(single, it[0]) for it in results if len(it) == 2]
 
 
 @pytest.mark.slow
-def test_inherited_acls_and_errors_are_the_same_whether_gateway_or_apply_resolves_them(monkeypatch):
-    before, after = list(outcomes("gateway", monkeypatch)), list(outcomes("apply", monkeypatch))
-    assert after == before
-    assert len({acls[0] for _, code, acls in after if not code}) > len(PARENTS)
+def test_inherited_acls_and_error_codes_are_the_same_while_level_7_is_held():
+    held, current = list(outcomes(INHERIT_LEVEL)), list(outcomes(FEATURE_LEVEL))
+    assert held == current
+    assert len({acls[0] for _, code, acls in current if not code}) > len(PARENTS)
 
 
-@pytest.mark.parametrize(("resolver", "proposed"), [("gateway", 1), ("apply", 3)])
-def test_an_inherit_acl_entry_enters_the_log_only_if_every_member_can_apply_it(
-    resolver, proposed, monkeypatch
-):
-    resolve_in(resolver, monkeypatch)
-    single = Single()
-    peer, child = logged_in(single, b"app:secret"), rq.Create("/p/", b"", (RECIPE_PATH,), 2, 0)
+@at_both_levels
+@pytest.mark.parametrize(
+    ("caller", "parent", "added"),
+    [
+        ("anonymous", "/open", ()),
+        ("app", "/open", ()),
+        ("app", "/private", ()),
+        ("app", "/drop-box", (Acl(OWN, *APP),)),
+        ("app", "/long", (Acl(OWN, *APP),)),
+        ("ann", "/drop-box", (Acl(OWN, "sasl", "ann"),)),
+        ("ann", "/closed", ()),
+        ("root", "/closed", ()),
+        ("anonymous", "/drop-box", (Acl(OWN, "ip", "198.51.100.7"),)),
+        ("anonymous", "/network", (Acl(OWN, "ip", "198.51.100.7"),)),
+    ],
+)
+def test_only_the_creator_gains_permissions_and_only_once(level, caller, parent, added):
+    single, peers = populated(level)
+    chain = [parent + "/n" * depth for depth in range(1, 9)]
+    writes = [*map(inheriting, chain[:2]), rq.Multi(tuple(map(inheriting, chain[2:])))]
+    assert [peers[caller].call(it).code for it in writes] == [0, 0, 0]
+    assert {acl_of(single, it) for it in chain} == {(*PARENTS[parent], *added)}
+    assert peers[caller].call(rq.Set(chain[-1], b"x", -1)).code == 0
+
+
+@at_both_levels
+@pytest.mark.parametrize("mode", CreateMode)
+def test_every_kind_of_znode_inherits(level, mode):
+    single = Single(feature_level=level)
+    peer = logged_in(single, b"app:secret")
+    folder = rq.Create("/p", b"", PARENTS["/private"], 0, 0)
+    child = rq.Create("/p/a", b"", INHERITED, int(mode), 60_000 if mode.has_ttl else 0)
+    _, (_, first, _) = peer.call(rq.Multi((folder, child))).body
+    second, _ = peer.call(child._replace(path="/p/b")).body
+    assert acl_of(single, first) == acl_of(single, second) == PARENTS["/private"]
+
+
+@at_both_levels
+def test_a_transaction_that_protects_a_folder_protects_what_it_adds_afterwards(level):
+    single = Single(feature_level=level)
+    peer = logged_in(single, b"app:secret")
+    assert peer.call(create("/p")).code == 0
+    protect = rq.SetAcl("/p", PARENTS["/private"], -1)
+    assert peer.call(rq.Multi((inheriting("/p/old"), protect, inheriting("/p/new")))).code == 0
+    assert (acl_of(single, "/p/old"), acl_of(single, "/p/new")) == (OPEN, PARENTS["/private"])
+
+
+@at_both_levels
+def test_entries_that_only_zookeeper_clients_can_store_are_copied(level):
+    single = Single(feature_level=level)
+    odd = (Acl(0, "sasl", "nobody"), Acl(-1, *APP), Acl(64 | READ, "sasl", "n" * 2_000))
+    assert zk.zoo(single).call(zk.create("/p", acl=list(odd))).err == 0
+    peer, paths = logged_in(single, b"app:secret"), ["/p/a", "/p/b", "/p/c"]
+    assert peer.call(rq.Multi(tuple(map(inheriting, paths)))).code == 0
+    assert {acl_of(single, it) for it in paths} == {odd}
+
+
+@at_both_levels
+def test_the_default_acl_needs_no_more_permission_for_a_quota_than_the_open_one(level):
+    _, peers = populated(level)
+    peer, limits = peers["anonymous"], "/zookeeper/quota/private/zookeeper_limits"
+    assert peer.call(inheriting("/zookeeper/quota/private")).code == 0
+    assert peer.call(inheriting(limits)).code == NoAuthError.code
+    assert peers["app"].call(inheriting(limits)).code == 0
+
+
+@pytest.mark.parametrize(("level", "proposed"), [(INHERIT_LEVEL, 3), (FEATURE_LEVEL, 4)])
+def test_a_write_waits_for_earlier_ones_only_if_apply_cannot_resolve_its_rules(level, proposed):
+    single = Single(feature_level=level)
+    peer, child = logged_in(single, b"app:secret"), child_of("/p")
     single.hands.disk_works, before = False, single.node.driver.log_end
-    peer.send(rq.Create("/p", b"", PARENTS["/private"], 0, 0), child, rq.Multi((child,)))
+    folder = rq.Create("/p", b"", PARENTS["/private"], 0, 0)
+    peer.send(folder, child, rq.Multi((child,) * 2), rq.Multi((child,) * 3))
     single.run()
     assert single.node.driver.log_end - before == proposed
     single.hands.disk_works = True
     single.run()
-    assert [single.node.reader.acl(f"/p/{n:010}")[0] for n in (0, 1)] == [PARENTS["/private"]] * 2
+    assert {acl_of(single, f"/p/{n:010}") for n in range(6)} == {PARENTS["/private"]}
 
 
+def test_level_7_widens_no_entry_of_a_parent_that_the_gateway_has_not_seen():
+    single = Single(feature_level=INHERIT_LEVEL)
+    peer = single.client()
+    single.hands.disk_works = False
+    peer.send(rq.Create("/p", b"", PARENTS["/drop-box"], 0, 0), inheriting("/p/a"))
+    single.run()
+    single.hands.disk_works = True
+    single.run()
+    assert acl_of(single, "/p/a") == PARENTS["/drop-box"]
+
+
+@pytest.mark.parametrize("recreates", [False, True])
+def test_a_copy_that_waits_for_the_write_window_follows_a_change_of_the_parent(recreates):
+    single = Single(feature_level=INHERIT_LEVEL)
+    peer, owner = logged_in(single, b"app:secret"), logged_in(single, b"app:secret")
+    assert peer.call(create("/p")).code == 0
+    single.hands.disk_works = False
+    protect = [rq.SetAcl("/p", PARENTS["/private"], -1)]
+    if recreates:
+        protect = [rq.Delete("/p", -1), rq.Create("/p", b"", PARENTS["/private"], 0, 0)]
+    owner.send(rq.Multi((*protect, create("/large", bytes(500_000)))))
+    single.run()
+    (xid,) = peer.send(rq.Multi((child_of("/p"),) * 50))
+    single.run()
+    single.hands.disk_works = True
+    single.run()
+    assert {acl_of(single, path) for _, path, _ in peer.reply(xid).body} == {PARENTS["/private"]}
+
+
+LONG = (*OPEN, *(Acl(READ, "sasl", f"{n:01000}") for n in range(100)))
+
+
+@at_both_levels
+@pytest.mark.parametrize("rule", [(RECIPE_PATH,), INHERITED])
 @pytest.mark.parametrize("in_multi", [False, True])
-def test_a_burst_that_copies_a_long_acl_lets_another_client_write(in_multi):
-    single = Single()
-    peer, other = single.client(), single.client()
-    acl = (*OPEN, *(Acl(READ, "sasl", f"{n:01000}") for n in range(100)))
-    assert peer.call(rq.Create("/p", b"", acl, 0, 0)).code == 0
-    child = rq.Create("/p/", b"", (RECIPE_PATH,), 2, 0)
+def test_a_burst_that_copies_a_long_acl_lets_another_client_write(level, rule, in_multi):
+    single = Single(feature_level=level)
+    peer, other = logged_in(single, b"app:secret"), single.client()
+    assert peer.call(rq.Create("/p", b"", LONG, 0, 0)).code == 0
+    child = child_of("/p", rule)
     xids = peer.send(*[rq.Multi((child,)) if in_multi else child] * 20)
     assert other.call(create("/other")).revision < peer.reply(xids[10]).revision
     assert {peer.reply(xid).code for xid in xids} == {0}
 
 
-def test_an_inherit_acl_entry_from_a_zookeeper_client_is_rejected():
-    peer = zk.zoo(Single())
-    assert peer.call(zk.create("/a", acl=[RECIPE_PATH])).err == InvalidAclError.code
+def test_the_write_window_counts_an_acl_that_is_inherited_within_a_transaction():
+    single = Single()
+    peer = single.client()
+    single.hands.disk_works, before = False, single.node.driver.log_end
+    for name in "ab":
+        folder = rq.Create(f"/{name}", b"", LONG[:20], 0, 0)
+        peer.send(rq.Multi((folder, *[inheriting(folder.path + "/n" * n) for n in range(1, 20)])))
+    single.run()
+    assert single.node.driver.log_end - before == 1
+
+
+@pytest.mark.slow
+@at_both_levels
+def test_inherited_acls_count_toward_the_limit_of_a_transaction(level):
+    single = Single(feature_level=level, multi_bytes_max=2**20)
+    peer = single.client()
+    assert peer.call(rq.Create("/p", b"", LONG, 0, 0)).code == 0
+    reply = peer.call(rq.Multi((child_of("/p"),) * 1_000))
+    assert reply.code == TransactionError.code
+    assert TooLargeError.code in reply.body[1]
+    assert peer.call(rq.Multi((child_of("/p"),) * 5)).body[0][1] == "/p/0000000000"
+
+
+@pytest.mark.parametrize("acl", [(RECIPE_PATH,), INHERITED])
+def test_an_inherit_acl_entry_from_a_zookeeper_client_is_rejected(acl):
+    single = Single()
+    peer = zk.zoo(single)
+    assert peer.call(zk.create("/a", acl=list(acl))).err == InvalidAclError.code
+    peer.call(zk.multi(zk.create("/a", acl=list(acl))))
+    assert single.node.reader.stat("/a") is None
+
+
+def test_only_a_create_inherits():
+    peer = Single().client()
+    assert peer.call(rq.SetAcl("/", INHERITED, -1)).code == InvalidAclError.code

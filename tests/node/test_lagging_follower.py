@@ -12,7 +12,7 @@ from coord.model.znode import CreateMode
 from coord.node.gateway.auth.identity import digest_of
 from tests.support.node import zookeeper as zk
 from tests.support.node.accounts import auth, change
-from tests.support.node.inheriting import by_gateway_and_by_apply, resolve_in
+from tests.support.node.inheriting import at_both_levels
 from tests.support.node.single import create
 from tests.support.node.trio import Trio
 
@@ -29,11 +29,10 @@ def answer_after_catching_up(trio, lagging, client, request):
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-@by_gateway_and_by_apply
-def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, resolver, monkeypatch):
+@at_both_levels
+def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, level):
     """With the outdated ACL, the znode of a private lock would be writable by everyone."""
-    resolve_in(resolver, monkeypatch)
-    trio = Trio()
+    trio = Trio(level)
     lagging, admin = trio.follower, trio.leader.client()
     client = lagging.client()
     assert client.call(auth(b"app:secret")).code == 0
@@ -41,7 +40,7 @@ def test_a_znode_inherits_the_acl_that_was_acknowledged_last(in_transaction, res
     lagging.stop_applying()
     assert admin.call(rq.SetAcl("/lock", PRIVATE, -1)).code == 0
     contender = rq.Create("/lock/c", b"", (RECIPE_PATH,), 0, 0)
-    request = rq.Multi((contender,)) if in_transaction else contender
+    request = rq.Multi((contender, *[rq.Check("/", -1)] * 2)) if in_transaction else contender
 
     assert answer_after_catching_up(trio, lagging, client, request).code == 0
 

@@ -13,8 +13,7 @@ from tests.support.node.single import Hands, Peer
 from tests.support.node.trio import Server, Trio
 
 LOCAL = "127.0.0.1:1"
-NEXT = FEATURE_LEVEL + 1
-"""The level of a future release, which these servers pretend to support."""
+NEXT = SERVING_LEVEL + 1
 
 
 class OldTrio(Trio):
@@ -32,7 +31,7 @@ class OldTrio(Trio):
                 server.stop_applying()
                 server.drops = (PreVoteRequest, VoteRequest)
         for server in self.servers:
-            self.announce(server, feature_level=FEATURE_LEVEL)
+            self.announce(server, feature_level=SERVING_LEVEL)
         self.pass_ms(2_000)
 
     def announce(self, server, **changes):
@@ -74,10 +73,10 @@ def test_one_follower_holds_the_level_until_it_is_finalized(asked):
     trio = OldTrio()
     trio.upgrade(holder=trio.follower)
 
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {SERVING_LEVEL}
     assert trio.pending() == {
         "level": NEXT,
-        "enables": added_between(FEATURE_LEVEL, NEXT),
+        "enables": added_between(SERVING_LEVEL, NEXT),
         "held_by": [trio.follower.id],
         "outdated": [],
         "unreachable": [],
@@ -95,7 +94,7 @@ def test_an_unreachable_member_keeps_its_hold_and_prevents_finalizing():
 
     assert trio.ask(trio.leader, rq.FINALIZE_UPGRADE).code == MembershipError.code
     assert trio.pending()["unreachable"] == [trio.follower.id]
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {SERVING_LEVEL}
 
 
 def test_an_outdated_member_prevents_finalizing_and_is_listed_in_the_status():
@@ -104,7 +103,7 @@ def test_an_outdated_member_prevents_finalizing_and_is_listed_in_the_status():
 
     assert trio.ask(trio.leader, rq.FINALIZE_UPGRADE).code == MembershipError.code
     assert trio.pending()["outdated"] == [trio.follower.id]
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {SERVING_LEVEL}
 
 
 def test_only_an_operator_may_finalize():
@@ -112,7 +111,7 @@ def test_only_an_operator_may_finalize():
     trio.upgrade(holder=trio.follower)
 
     assert trio.ask(trio.follower, rq.FINALIZE_UPGRADE, "203.0.113.1:1").code == NoAuthError.code
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {SERVING_LEVEL}
 
 
 def test_the_hold_does_not_apply_to_a_new_cluster():
@@ -125,7 +124,7 @@ def test_the_hold_applies_once_a_new_cluster_has_its_first_level():
     trio = OldTrio(hold=True)
     trio.upgrade()
 
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {SERVING_LEVEL}
 
 
 def test_a_leader_that_has_applied_nothing_keeps_the_hold_and_proposes_no_raise():
@@ -142,7 +141,7 @@ def test_a_leader_that_has_applied_nothing_keeps_the_hold_and_proposes_no_raise(
     lagging.resume_applying()
     trio.pass_ms(1_000)
 
-    assert trio.levels == {FEATURE_LEVEL}
+    assert trio.levels == {SERVING_LEVEL}
     assert lagging.node.driver.proposed == 0
 
 

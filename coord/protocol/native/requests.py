@@ -24,6 +24,7 @@ from coord.model.errors import (
     TooLargeError,
     UnimplementedError,
 )
+from coord.model.inherit_rules import INHERITED
 from coord.model.limits import (
     ACL_ENTRIES_MAX,
     ACL_ID_BYTES_MAX,
@@ -75,6 +76,7 @@ _SEQUENTIAL: Final = frozenset(int(mode) for mode in CreateMode if mode.is_seque
 _WITH_TTL: Final = frozenset(int(mode) for mode in CreateMode if mode.has_ttl)
 assert set(CreateMode) == set(range(_MODE_MAX + 1))
 _OPEN_ON_WIRE: Final = [[ALL, "world", "anyone"]]
+_INHERITED_ON_WIRE: Final = [list(INHERITED[0])]
 LEVEL_MAX: Final = int(max(ReadLevel))
 _FIELD_OPERANDS: Final[dict[str, type]] = {
     "exists": bool,
@@ -147,6 +149,8 @@ def decode_acl(value: Any) -> tuple[Acl, ...]:
     so a tuple is an ACL that ``LongFrame`` has already decoded."""
     if value is None or value == _OPEN_ON_WIRE:
         return OPEN
+    if value == _INHERITED_ON_WIRE:
+        return INHERITED
     if type(value) is tuple:
         return value
     if type(value) is not list or not value:

@@ -16,8 +16,9 @@ from coord.model.features import HISTORY_DROP_LEVEL, LIMITS_LEVEL
 from coord.model.steps import Steps
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.account_edits import edit_accounts
+from coord.store.apply.acl_copies import is_rule
 from coord.store.apply.batch import ApplyContext, obstacle
-from coord.store.apply.inherited_acls import is_rule, resolve_rule, resolve_transaction
+from coord.store.apply.inherited_acls import resolve_rule, resolve_transaction
 from coord.store.apply.long_acls import (
     may_have_long_acl,
     pack_in_steps,
@@ -111,7 +112,7 @@ def _single_write(
 ) -> Steps[None]:
     if fields[KIND] == requests.CREATE and fields[PATH].endswith(STATS_SUFFIX):
         yield from measure_ahead(ctx.tree, fields[PATH])
-    if fields[KIND] == requests.CREATE and is_rule(ctx.tree, fields[ACL]):
+    if fields[KIND] == requests.CREATE and ctx.tree.inherits_ahead and is_rule(fields[ACL]):
         yield from _inheriting_create(ctx, fields)
     else:
         ctx.tree.packed_acl = packed_acl
@@ -140,7 +141,7 @@ def _joined_write(
     ctx.tree.who = fields[WHO]
     if kind == requests.MULTI:
         yield from _transaction(ctx, fields, is_short=False)
-    elif kind == requests.CREATE and is_rule(ctx.tree, fields[ACL]):
+    elif kind == requests.CREATE and ctx.tree.inherits_ahead and is_rule(fields[ACL]):
         yield from _inheriting_create(ctx, fields)
     else:
         yield from with_acl_loaded(partial(apply_write, ctx, fields, ctx.operations[kind]))
@@ -155,7 +156,8 @@ def _transaction(ctx: ApplyContext, fields: list[Any], *, is_short: bool) -> Ste
         if refused is not None:
             ctx.answer(kind, session, generation, seq, *refused)
             return
-    yield from resolve_transaction(ctx.tree, operations)
+    if ctx.tree.inherits_ahead:
+        yield from resolve_transaction(ctx.tree, operations)
     outcome = yield from apply_multi(ctx, operations, more[0] if more else 0, is_short=is_short)
     ctx.finish(kind, session, generation, seq, acked, outcome)
 

@@ -1,7 +1,7 @@
-"""Replaces the ``inherit`` rules in a write with ACLs, just before the write is applied.
+"""Replaces the ``inherit`` rules in a write with ACLs at feature level 7, before it is applied.
 
-A rule sees the tree as it was before the whole transaction. A gateway that resolves the rule below
-INHERIT_LEVEL sees the same tree, so a request has the same result at every feature level.
+A rule sees the tree as it was before the whole transaction. At later levels, ``Tree.create``
+resolves the rule.
 """
 
 from __future__ import annotations
@@ -12,23 +12,18 @@ from coord.model import requests
 from coord.model.acl import UNPACED_BYTES_MAX, Acl, load_in_steps
 from coord.model.acl_validation import resolve_acl_in_steps
 from coord.model.errors import NoNodeError
-from coord.model.inherit_rules import INHERITING_MAX, SCHEME
+from coord.model.inherit_rules import INHERITING_MAX
 from coord.model.inheritance import inherited_acl, source_of
 from coord.model.steps import Steps
+from coord.store.apply.acl_copies import is_rule
 from coord.store.apply.tree import Tree
 from coord.store.tables.znode_record import packed_acl_of
-
-
-def is_rule(tree: Tree, acl: Any) -> bool:
-    """Whether the ACL field of a create holds an ``inherit`` rule. The gateway has validated it."""
-    entry = acl[0] if type(acl) is list and len(acl) == 1 else None
-    return type(entry) is list and len(entry) == 3 and entry[1] == SCHEME and tree.inherits_acls
 
 
 def resolve_transaction(tree: Tree, operations: list[list[Any]]) -> Steps[None]:
     """Resolve the rules of a transaction, changing ``operations`` in place."""
     for operation in operations[-INHERITING_MAX:]:
-        if operation[0] == requests.CREATE and is_rule(tree, operation[3]):
+        if operation[0] == requests.CREATE and is_rule(operation[3]):
             acl = yield from resolve_rule(tree, operation[1], operation[3][0], in_multi=True)
             if isinstance(acl, requests.Refuse):
                 operation[:] = requests.REFUSE, *acl

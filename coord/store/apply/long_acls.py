@@ -42,10 +42,17 @@ def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, object
         try:
             result = write()
         except UnloadedAclError as error:
-            packed = error.args[0]
+            needs = error.args
         else:
             return result
-        yield from load_in_steps(packed)
+        yield from prepare_retry(needs)
+
+
+def prepare_retry(needs: tuple[Any, ...]) -> Generator[None, None, None]:
+    """Do the work that the arguments of an UnloadedAclError ask for."""
+    for steps in needs[1:]:
+        yield from steps
+    yield from load_in_steps(needs[0])
 
 
 def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple[bytes, bytes]]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, cast
 
 from coord.model import requests
-from coord.model.acl import UnloadedAclError, load_in_steps
+from coord.model.acl import UnloadedAclError
 from coord.model.errors import (
     OK,
     RequestError,
@@ -23,7 +23,7 @@ from coord.store.apply.batch import (
 )
 from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.lock_grants import grant_released_locks
-from coord.store.apply.long_acls import ENTRIES_AT_ONCE, pack_in_steps
+from coord.store.apply.long_acls import ENTRIES_AT_ONCE, pack_in_steps, prepare_retry
 from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
 from coord.store.apply.tree import Tree, unknown_operation
 from coord.store.engine.layers import Layer
@@ -84,7 +84,8 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     copies = _begin(tree, undo, len(operations))
     results: list[tuple[Any, ...]] = []
     failure: RequestError | None = None
-    row, kept, count, unloaded, kind = tree.row, 0, len(operations), b"", _SET
+    unloaded: tuple[Any, ...] = ()
+    row, kept, count, kind = tree.row, 0, len(operations), _SET
     kept_max = history_bytes or tree.bounds.txn_history_bytes
     while len(results) < count:
         operation = operations[len(results)]
@@ -93,7 +94,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             tree.write_parent()
         if unloaded or (kind != _SET and kind in _ACL_AT and _takes_steps(operation)):
             yield from _prepare(ctx, operation, unloaded)
-            unloaded = b""
+            unloaded = ()
         try:
             if tree.who is not None:
                 tree.require_role(kind, operation[1:])
@@ -110,7 +111,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         except RequestError as error:
             failure = error
         except UnloadedAclError as stop:
-            unloaded = stop.args[0]
+            unloaded = stop.args
         finally:
             tree.measured, tree.packed_acl = None, b""
         if failure is not None:
@@ -178,11 +179,11 @@ def _takes_steps(operation: list[Any]) -> bool:
 
 
 def _prepare(
-    ctx: ApplyContext, operation: list[Any], unloaded: bytes
+    ctx: ApplyContext, operation: list[Any], unloaded: tuple[Any, ...]
 ) -> Generator[None, None, None]:
     """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is empty at
-    the first attempt. When the operation is retried after UnloadedAclError, ``unloaded`` is the
-    long stored ACL that its permission check needs."""
+    the first attempt. When the operation is retried after UnloadedAclError, ``unloaded`` holds
+    that error's arguments."""
     kind, tree = operation[0], ctx.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
         # Creating a quota's stats znode counts the znodes of the subtree. That relies on stored
@@ -195,7 +196,8 @@ def _prepare(
         tree.packed_acl = yield from pack_in_steps(iter(acl), len(acl), tree.bounds)
     # Load the stored ACL last. If this function yielded afterwards, a read could evict the ACL from
     # the cache before the operation uses it.
-    yield from load_in_steps(unloaded)
+    if unloaded:
+        yield from prepare_retry(unloaded)
 
 
 def _restore(

@@ -28,6 +28,7 @@ from coord.model.errors import (
 from coord.model.events import Change, ChangeKind
 from coord.model.features import (
     COUNTERS_LEVEL,
+    INHERIT_IN_ORDER_LEVEL,
     INHERIT_LEVEL,
     LEVEL_1,
     WRITE_ACL_LEVEL,
@@ -47,6 +48,7 @@ from coord.model.znode import (
     cversion_of,
 )
 from coord.store.apply import quotas
+from coord.store.apply.acl_copies import AclCopies, is_rule
 from coord.store.tables.journal_rows import CHANGE_HEAD, pack_change
 from coord.store.tables.records import Records
 from coord.store.tables.schema import (
@@ -163,7 +165,9 @@ class Tree:
         "_acl_grant",
         "_added_children",
         "_blob",
+        "_copies",
         "_counters_wrap",
+        "_inherits_in_order",
         "_last_parent",
         "_last_parent_key",
         "_last_parent_record",
@@ -182,7 +186,7 @@ class Tree:
         "gone",
         "index",
         "index_packed",
-        "inherits_acls",
+        "inherits_ahead",
         "keys",
         "limited",
         "log_ms",
@@ -224,8 +228,11 @@ class Tree:
         self._counters_wrap = True
         """Whether, as at older feature levels, a sequence counter restarts at 0 after 2³¹ − 1, and
         a version can become −1."""
-        self.inherits_acls = False
-        """Whether the feature level lets a create carry an ``inherit`` rule."""
+        self.inherits_ahead = False
+        """Whether ``inherit`` rules are resolved before their write is applied, as at level 7."""
+        self._inherits_in_order = False
+        """Whether ``create`` resolves them, as at later levels."""
+        self._copies = AclCopies()
         self.txn = txn
         self.tables = tables
         self.limited = limited
@@ -267,7 +274,8 @@ class Tree:
     def use_level(self, level: int) -> None:
         self.bounds = bounds_at(level)
         self._counters_wrap = level < COUNTERS_LEVEL
-        self.inherits_acls = level >= INHERIT_LEVEL
+        self.inherits_ahead = level == INHERIT_LEVEL
+        self._inherits_in_order = level >= INHERIT_IN_ORDER_LEVEL
         self._acl_grant = "admin" if level < WRITE_ACL_LEVEL else "write-acl"
 
     def reset(self) -> None:
@@ -348,8 +356,8 @@ class Tree:
 
         Order of errors: BadArguments (mode or TTL), TooLarge, InvalidAcl, NoNode (parent), NoAuth
         (CREATE on the parent), Limit (sequence numbers), BadArguments (final path), NodeExists,
-        NoChildrenForEphemerals, QuotaExceeded, Limit (ephemerals per session). For the root,
-        NodeExists directly follows InvalidAcl.
+        NoChildrenForEphemerals, QuotaExceeded, InvalidAcl (inherited ACL too long), Limit
+        (ephemerals per session). For the root, NodeExists directly follows InvalidAcl.
         """
         form = _MODES.get(mode)
         # Gateways propose only modes that they know, so a newer release wrote this entry.
@@ -366,7 +374,8 @@ class Tree:
         length = len(data)
         if length > self.bounds.value_bytes:
             raise self._too_large(path, length)
-        acl_packed = self.packed_acl or pack_acl(acl, self.bounds)
+        inherits = self._inherits_in_order and is_rule(acl)
+        acl_packed = b"" if inherits else self.packed_acl or pack_acl(acl, self.bounds)
         if path == ROOT and not form.sequential:
             raise NodeExistsError(path)
         raw = path.encode()
@@ -391,6 +400,8 @@ class Tree:
             raise NoChildrenForEphemeralsError(f"{path}: its parent is ephemeral")
         if self.limited:
             quotas.check_room(self, raw, 1, length)
+        if inherits and (parent_record[FLAGS_AT + 1] or parent_record[FLAGS_AT + 2]):
+            acl_packed = self._inherited(parent_record, acl[0])
         session = self._claim(key, raw) if form.ephemeral else 0
         self._added_children += 1
         # A multi defers the update of the parent, except under /zookeeper/quota. A create there can
@@ -684,6 +695,17 @@ class Tree:
                 self.require(self._last_parent.decode(), record, wanted)
             self._last_parent_record = record
         return self._last_parent_record
+
+    def _inherited(self, parent_record: bytes, rule: list[Any]) -> bytes:
+        """The stored ACL for a new child of ``_last_parent``. Like ``require``, this method may
+        raise UnloadedAclError."""
+        copies = self._copies
+        if not copies.is_for(self.index, parent_record, rule):
+            parent = self._last_parent.decode()
+            copies.make(self.index, parent, parent_record, rule, self.identities())
+        packed = copies.result()
+        self.acl_bytes += len(packed)
+        return packed
 
     def _key(self, parent: bytes, name: bytes) -> bytes:
         prefix = self._prefixes.get(parent) or self.keys.prefix(parent)

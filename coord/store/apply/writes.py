@@ -17,9 +17,9 @@ from coord.model import requests
 from coord.model.commands import STAMP
 from coord.model.errors import OK, CorruptionError, RequestError
 from coord.raft.types import LogSlice
+from coord.store.apply.acl_copies import is_rule
 from coord.store.apply.applied import Applied
 from coord.store.apply.batch import STEP_ACL_BYTES, ApplyContext, Outcome, obstacle
-from coord.store.apply.inherited_acls import is_rule
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES, has_list
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.tables.journal_rows import CHANGE_INLINE_BYTES_MAX, ROW_HEAD, pack_extra
@@ -155,7 +155,7 @@ def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
     """Whether the loop must leave a command to ``dispatch``. Before the loop creates a quota's
     stats znode, ``dispatch`` must call ``measure_ahead`` to count the subtree's usage."""
     if fields[KIND] == requests.CREATE:
-        if is_rule(ctx.tree, fields[ACL]):
+        if ctx.tree.inherits_ahead and is_rule(fields[ACL]):
             return True
         return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
     return fields[KIND] not in ctx.operations
@@ -166,9 +166,9 @@ def apply_write(
 ) -> None:
     """Apply one write without the shortcuts of ``apply_writes``.
 
-    This path handles writes that have no session, inherit an ACL, were split over several log
-    entries, or failed the loop's quick session check. If ``obstacle`` rejects the write, only a
-    reply is produced: the tree, the session and the journal stay unchanged.
+    This path handles writes that have no session, inherit an ACL at level 7, were split over
+    several log entries, or failed the loop's quick session check. If ``obstacle`` rejects the
+    write, only a reply is produced: the tree, the session and the journal stay unchanged.
     """
     kind, session, generation, seq, acked, _who, *arguments = fields
     ctx.tree.row = []

@@ -24,7 +24,7 @@ from coord.store.engine.kv import Environment, Table
 
 FORMAT_VERSION: Final = 1
 """The version of the tree environment's layout."""
-NEWEST_FORMAT: Final = 7
+NEWEST_FORMAT: Final = 8
 """The highest ``State.format`` that this release opens. Older releases check a tree's format, but
 not its feature level. To keep them from opening a tree whose features they lack, the format rises
 with the feature level, even if the layout stays the same."""

@@ -10,10 +10,11 @@ from coord.model import acl as acls
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
+from coord.model.inherit_rules import INHERITED
 from coord.store.apply import multi
 from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
 from tests.support.node import zookeeper as zk
-from tests.support.node.inheriting import by_gateway_and_by_apply, resolve_in
+from tests.support.node.inheriting import at_both_levels
 from tests.support.node.single import Single, create, get, put
 from tests.support.node.stepping import (
     INHERIT,
@@ -219,13 +220,13 @@ def test_a_shared_acl_of_usual_size_causes_no_extra_steps_or_pages():
     assert not [step for path in paths for step in single.node.reader.load_acl(path)]
 
 
-@by_gateway_and_by_apply
-def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, resolver):
+@at_both_levels
+@pytest.mark.parametrize("rule", [INHERIT, INHERITED])
+def test_a_create_inherits_a_long_acl_in_steps_and_is_not_overtaken(monkeypatch, level, rule):
     """The request is small until its ACL is resolved."""
-    resolve_in(resolver, monkeypatch)
-    world = World(monkeypatch)
+    world = World(monkeypatch, feature_level=level)
     path, reader = f"{PATHS[0]}/new", world.single.node.reader
-    xids = world.native.send(rq.Create(path, b"", INHERIT, 0, 0), put(path, b"x"))
+    xids = world.native.send(rq.Create(path, b"", rule, 0, 0), put(path, b"x"))
     world.settle()
     assert [world.native.reply(xid).code for xid in xids] == [0, 0]
     assert reader.packed_acl(path) == reader.packed_acl(PATHS[0])

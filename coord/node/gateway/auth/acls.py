@@ -6,14 +6,16 @@ authenticated with.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import OPEN
+from coord.model.acl import OPEN, Acl
 from coord.model.acl_validation import resolve_acl_in_steps
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.errors import TooLargeError
+from coord.model.inherit_rules import INHERITED
+from coord.model.inheritance import has_rule
 from coord.model.limits import WRITE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -23,11 +25,9 @@ ADDED_ENTRY_BYTES: Final = 128
 """The estimated memory of each ACL entry that expanding ``auth`` adds, excluding the entry's id."""
 
 
-def with_acls_resolved(
-    request: Any, conn: Connection, skipped: Sequence[int] = ()
-) -> Generator[None, None, Any]:
-    """Return the write with its ACLs in the form that the tree stores. The operations at the
-    positions ``skipped`` stay unchanged.
+def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, Any]:
+    """Return the write with its ACLs in the form that the tree stores. A native client's valid
+    ``inherit`` rules stay unchanged.
 
     An invalid ACL is replaced by an error message, so that the state machine refuses the operation
     in log order. Expanding ``auth`` entries can make a request a thousand times larger, so
@@ -35,9 +35,9 @@ def with_acls_resolved(
     """
     is_multi = type(request) is rq.Multi
     operations = list(request.operations) if is_multi else [request]
-    room, entries = WRITE_BYTES_MAX, 0
+    room, entries, may_inherit = WRITE_BYTES_MAX, 0, not conn.is_zookeeper
     for at, operation in enumerate(operations):
-        if getattr(operation, "acl", OPEN) == OPEN or at in skipped:
+        if getattr(operation, "acl", OPEN) == OPEN or (may_inherit and has_rule(operation)):
             continue
         acl = yield from resolve_acl_in_steps(
             operation.acl, conn.identities or (), is_zookeeper=conn.is_zookeeper
@@ -56,9 +56,18 @@ def with_acls_resolved(
     return rq.Multi(tuple(operations)) if is_multi else operations[0]
 
 
-def has_only_open_acls(request: Any) -> bool:
-    """Whether the write sets no ACL other than OPEN, so that ``with_acls_resolved`` can be
-    skipped."""
-    if type(request) is not rq.Multi:
-        return bool(getattr(request, "acl", OPEN) == OPEN)
-    return all([getattr(it, "acl", OPEN) == OPEN for it in request.operations])  # noqa: C419
+def default_acl(conn: Connection) -> tuple[Acl, ...]:
+    """The ACL that the connection's protocol uses for most creates. Like OPEN, it needs no
+    validation."""
+    return OPEN if conn.is_zookeeper else INHERITED
+
+
+def has_only_default_acls(request: Any, conn: Connection) -> bool:
+    """Whether ``with_acls_resolved`` can be skipped, because it would change nothing."""
+    default = default_acl(conn)
+    for it in request.operations if type(request) is rq.Multi else (request,):
+        kind = type(it)
+        needs_check = kind is rq.SetAcl or (kind is rq.Create and it.acl != default)
+        if needs_check and it.acl != OPEN:
+            return False
+    return True

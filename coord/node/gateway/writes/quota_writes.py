@@ -12,8 +12,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from coord.model import requests as rq
+from coord.model.acl import OPEN
 from coord.model.authorization import QUOTA_PREFIX, TreeView, Who, check_quota_write, quota_target
 from coord.model.errors import NoAuthError
+from coord.model.inherit_rules import INHERITED
 from coord.model.steps import Steps
 
 SINGLE: Final = "write denied: "
@@ -28,10 +30,17 @@ def affects_quota(request: Any) -> bool:
     kind = type(request)
     if kind is rq.Multi:
         paths = [getattr(it, "path", "") for it in request.operations]
-        return QUOTA_PREFIX in "".join(paths) and any(map(quota_target, request.operations))
+        return QUOTA_PREFIX in "".join(paths) and any(map(_target, request.operations))
     if kind is rq.Close or not request.path.startswith(QUOTA_PREFIX):
         return False
-    return quota_target(request) is not None
+    return _target(request) is not None
+
+
+def _target(operation: Any) -> str | None:
+    """Like ``quota_target``, but the default ACL counts as open, because it locks nobody out of a
+    new znode who may use its parent."""
+    is_default = type(operation) is rq.Create and operation.acl == INHERITED
+    return quota_target(operation._replace(acl=OPEN) if is_default else operation)
 
 
 def authorize(
@@ -43,6 +52,8 @@ def authorize(
     is_multi = type(request) is rq.Multi
     operations = request.operations if is_multi else (request,)
     for at, operation in enumerate(operations):
+        if _target(operation) is None:
+            continue
         try:
             yield from check_quota_write(tree, operation, who)
         except NoAuthError as error:
