@@ -11,8 +11,8 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from coord.cli.data import txn_syntax
-from coord.model.acl import OPEN
 from coord.model.errors import BadArgumentsError
+from coord.model.inherit_rules import INHERITED
 from coord.model.requests import Check, Compare, Create, Delete, Guard, Operation, Set
 from coord.model.znode import CreateMode
 
@@ -27,8 +27,11 @@ from coord.model.znode import CreateMode
         ("compare /a value != 'b c'", Compare("/a", "value", "!=", b"b c")),
         ("compare /a children < 0x10", Compare("/a", "children", "<", 16)),
         ("guard /leader 4711", Guard("/leader", 4711)),
-        ("create /a", Create("/a", b"", OPEN, CreateMode.PERSISTENT, 0)),
-        ("create -s /a/n- x", Create("/a/n-", b"x", OPEN, CreateMode.PERSISTENT_SEQUENTIAL, 0)),
+        ("create /a", Create("/a", b"", INHERITED, CreateMode.PERSISTENT, 0)),
+        (
+            "create -s /a/n- x",
+            Create("/a/n-", b"x", INHERITED, CreateMode.PERSISTENT_SEQUENTIAL, 0),
+        ),
         ("set /a 'new value'", Set("/a", b"new value", -1)),
         ("set /a new 7", Set("/a", b"new", 7)),
         ("delete /a", Delete("/a", -1)),
