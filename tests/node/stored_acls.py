@@ -17,8 +17,8 @@ DENIED = "/d/denied"
 class World:
     """A server with PATHS, which anyone may use, and DENIED. Each has a child."""
 
-    def __init__(self, monkeypatch):
-        self.single = single = Single(step_ms=ONE_STEP)
+    def __init__(self, monkeypatch, **settings):
+        self.single = single = Single(step_ms=ONE_STEP, **settings)
         self.native, self.zoo = single.client(), zk.zoo(single)
         self.native.call(create("/d"))
         for path in (*PATHS, DENIED):

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from coord.model import requests
 from coord.model.acl import ALL, CREATE, DELETE, OPEN, READ, READ_ONLY, SUPER, WRITE, Acl, Identity
-from coord.model.inherit_rules import CALLER, CREATORS, SCHEME
+from coord.model.inherit_rules import CALLER, CREATORS, INHERITED, SCHEME
 from coord.model.limits import INLINE_DATA_BYTES_MAX
 from coord.model.znode import CreateMode
 
@@ -80,6 +80,7 @@ def inheriting_creates(parent: str) -> st.SearchStrategy[requests.Create]:
     """Creates with an ``inherit`` rule, mostly of a child of ``parent``."""
     perms = st.integers(0, READ | WRITE | CREATE | DELETE)
     rules = st.builds(Acl, perms, st.just(SCHEME), st.sampled_from((CALLER, CREATORS)))
+    rules |= st.just(INHERITED[0])
     below = paths().map(parent.__add__)
     child = st.builds(
         requests.Create,
@@ -110,6 +111,32 @@ def inheriting_writes(parent: str) -> st.SearchStrategy[requests.Create | reques
         st.lists(inheriting_creates(parent), min_size=1, max_size=2),
     )
     return st.one_of(inheriting_creates(parent), transactions, with_parent)
+
+
+def inheriting_transactions(parent: str) -> st.SearchStrategy[requests.Multi]:
+    """Transactions that inherit at any position, also from znodes that they have created, created
+    again or given another ACL."""
+    folder = f"{parent}/f"
+    acl = parent_acls() | st.just(INHERITED)
+    change = st.builds(
+        requests.SetAcl, st.sampled_from((parent, folder)), parent_acls(), st.just(-1)
+    )
+    sequential = int(CreateMode.PERSISTENT_SEQUENTIAL)
+    child = inheriting_creates(parent).map(
+        lambda it: requests.Create(f"{parent}/s", b"", it.acl, sequential, 0)
+    )
+
+    def with_folder(acl: tuple[Acl, ...], middle: list[requests.Operation]) -> list[Any]:
+        inner = requests.Create(f"{folder}/i", b"", INHERITED, 0, 0)
+        removal = [requests.Delete(it, -1) for it in (inner.path, folder)]
+        return [requests.Create(folder, b"", acl, 0, 0), *middle, inner, *removal]
+
+    parts = st.builds(with_folder, acl, st.lists(change | child, max_size=1)) | st.lists(
+        child, min_size=1, max_size=3
+    )
+    return st.lists(parts, min_size=1, max_size=3).map(
+        lambda drawn: requests.Multi(tuple(it for part in drawn for it in part))
+    )
 
 
 def deletes() -> st.SearchStrategy[requests.Delete]:

@@ -1,13 +1,16 @@
-"""Computes the ACL of a create that was logged with an ``inherit`` rule (feature level 7)."""
+"""Computes the ACL of a create that was logged with an ``inherit`` rule."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final
 
-from jepsen_lite.replay.codes import MAY_CREATE, MAY_DELETE, MAY_READ, MAY_WRITE
+from jepsen_lite.replay.codes import CREATE, MAY_CREATE, MAY_DELETE, MAY_READ, MAY_WRITE, REFUSE
 from jepsen_lite.replay.znode import Identities
 
+IN_ORDER_LEVEL: Final = 8
+"""The feature level from which a rule sees the earlier operations of its transaction."""
+DEFAULT_RULE: Final = (15, "inherit", "caller")
 _OPEN: Final = ((31, "world", "anyone"),)
 _USER_SCHEMES: Final = ("digest", "sasl", "x509")
 
@@ -22,21 +25,44 @@ def inherited(
     rule: tuple[int, str, str],
     who: Identities,
     permits: Callable[[Any, int, Identities], bool],
+    level: int,
 ) -> Any:
     """Return the ACL that ``rule`` derives from the ACL ``parent`` for the caller ``who``."""
     parent = parent or _OPEN
     added, _, receiver = rule
     users = [(added, scheme, name) for scheme, name in who if scheme in _USER_SCHEMES]
     if receiver == "creators":
-        entries = _widened(parent, added, lambda entry: bool(entry[0] & MAY_CREATE))
-    elif all(permits(parent, added & bit, who) for bit in (MAY_READ, MAY_WRITE, MAY_DELETE)):
+        return _widened(parent, added, lambda entry: bool(entry[0] & MAY_CREATE))
+    if all(permits(parent, added & bit, who) for bit in (MAY_READ, MAY_WRITE, MAY_DELETE)):
         entries = parent
     elif users:
-        entries = [*parent, *users]
+        entries = (*parent, *users)
+    elif rule == DEFAULT_RULE and level >= IN_ORDER_LEVEL:
+        entries = (*parent, *[(added, *it) for it in who if it[0] == "ip"])
     else:
-        entries = _widened(parent, added, lambda entry: permits((entry,), MAY_CREATE, who))
+        return _widened(parent, added, lambda entry: permits((entry,), MAY_CREATE, who))
+    return entries if level >= IN_ORDER_LEVEL else tuple(dict.fromkeys(entries))
+
+
+def _widened(acl: Any, added: int, is_chosen: Callable[[Any], bool]) -> Any:
+    entries = [(entry[0] | added, *entry[1:]) if is_chosen(entry) else entry for entry in acl]
     return tuple(dict.fromkeys(entries))
 
 
-def _widened(acl: Any, added: int, is_chosen: Callable[[Any], bool]) -> list[Any]:
-    return [(entry[0] | added, *entry[1:]) if is_chosen(entry) else entry for entry in acl]
+def is_logged_as(sent: Any, logged: Any) -> bool:
+    """Whether the operations ``logged`` can stand for ``sent``. Each is (kind, *arguments).
+
+    While level 7 is held, a server may replace a rule with another ACL, or refuse its create
+    together with the operations after it.
+    """
+    if len(sent) != len(logged):
+        return False
+    for one, other in zip(sent, logged, strict=True):
+        if one[0] == CREATE and [entry[1] for entry in one[3]] == ["inherit"]:
+            if other[0] == REFUSE:
+                return True
+            if (*one[:3], *one[4:]) != (*other[:3], *other[4:]):
+                return False
+        elif one != other:
+            return False
+    return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import struct
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
@@ -32,6 +33,7 @@ from jepsen_lite.replay.codes import (
     SET_ACL,
 )
 from jepsen_lite.replay.tree import Tree
+from jepsen_lite.replay.znode import Identities
 
 _STAMP: Final = struct.Struct(">QQ")
 
@@ -43,6 +45,7 @@ class ModelSession:
 
     generation: int
     timeout_ms: int
+    address: str = ""
     nonce: bytes = b""
     epoch: int = 0
     last_seq: int = 0
@@ -72,7 +75,7 @@ class Answer:
 class Model:
     """The expected znodes and sessions after the entries applied so far."""
 
-    no_ops: ClassVar[tuple[int, ...]] = (RAISE_FEATURE_LEVEL, DROP_HISTORY, LEVEL_BARRIER)
+    no_ops: ClassVar[tuple[int, ...]] = (DROP_HISTORY, LEVEL_BARRIER)
     """Commands that change neither znodes nor sessions."""
 
     def __init__(self, *, check_acls: bool = True) -> None:
@@ -96,7 +99,9 @@ class Model:
         wall_ms, _ = _STAMP.unpack_from(payload)
         fields = msgpack.unpackb(payload[_STAMP.size :], use_list=False, strict_map_key=False)
         kind, session, generation, seq, acked, who, *arguments = fields
-        self.tree.stamp(wall_ms, tuple((scheme, name) for scheme, name in who or ()))
+        proven = tuple((scheme, name) for scheme, name in who or ())
+        row = self.sessions.get(session)
+        self.tree.stamp(wall_ms, proven + (_by_address(row.address) if row else ()))
         if kind in (CREATE, DELETE, SET, SET_ACL, MULTI, CLOSE_SESSION):
             return self._sequenced(kind, session, generation, seq, acked, tuple(arguments))
         return self._service_entry(kind, session, generation, tuple(arguments))
@@ -138,7 +143,7 @@ class Model:
         code, executed = OK, True
         if kind == OPEN_SESSION:
             session = self.index
-            self.sessions[session] = ModelSession(generation=1, timeout_ms=args[0])
+            self.sessions[session] = ModelSession(generation=1, timeout_ms=args[0], address=args[2])
             self.tree.open_session(session)
         elif kind == ATTACH_SESSION:
             code = self._attach(session, args)
@@ -153,6 +158,8 @@ class Model:
         elif kind == END_ALL_SESSIONS:
             for open_session in list(self.sessions):
                 self._end_session(open_session)
+        elif kind == RAISE_FEATURE_LEVEL:
+            self.tree.level = max(self.tree.level, args[0])
         elif kind not in self.no_ops:
             raise ValueError(f"entry {self.index}: unknown kind {kind}")
         return Answer(self.index, kind, session, 0, code, (), executed, args)
@@ -160,14 +167,14 @@ class Model:
     # --- sessions -------------------------------------------------------------------------------
 
     def _attach(self, session: int, args: tuple[Any, ...]) -> int:
-        nonce, timeout_ms, _address, restart_seq = args
+        nonce, timeout_ms, address, restart_seq = args
         row = self.sessions.get(session)
         if row is None:
             return SESSION_EXPIRED
         if nonce != row.nonce:
             row.nonce = nonce
             row.generation += 1
-            row.timeout_ms = timeout_ms
+            row.timeout_ms, row.address = timeout_ms, address
             if restart_seq:
                 row.epoch += 1
                 row.last_seq = row.acked = 0
@@ -178,3 +185,11 @@ class Model:
         del self.sessions[session]
         self.tree.end_session(session)
         self.ended[session] = self.index
+
+
+def _by_address(address: str) -> Identities:
+    """The ``ip`` identity of a session, unless its address names no IP host."""
+    try:
+        return (("ip", str(ipaddress.ip_address(address.rpartition(":")[0].strip("[]")))),)
+    except ValueError:
+        return ()

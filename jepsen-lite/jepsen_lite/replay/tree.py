@@ -42,7 +42,7 @@ from jepsen_lite.replay.codes import (
     TRANSACTION,
     WAITER_MODE,
 )
-from jepsen_lite.replay.inheritance import inherited, is_rule
+from jepsen_lite.replay.inheritance import IN_ORDER_LEVEL, inherited, is_rule
 from jepsen_lite.replay.reserved import (
     CONFIG,
     QUOTA,
@@ -89,6 +89,8 @@ class Tree:
         self.hidden_at: dict[str, int] = {}
         """Path → the latest log index at which the znode changed and its ACL denied anonymous
         reads. Empty without ``check_acls``."""
+        self.level = 1
+        """The cluster's feature level."""
         self._index = 0
         self._wall_ms = 0
         self._who: Identities = ()
@@ -140,16 +142,19 @@ class Tree:
             return refusal.code, ()
 
     def _without_rule(self, operation: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Resolve an operation's ``inherit`` rule before its transaction begins. A parent that the
-        same transaction creates therefore counts as missing."""
-        if operation[0] != CREATE or not is_rule(operation[3]):
+        """Resolve an operation's ``inherit`` rule before its transaction begins, as at level 7. A
+        parent that the same transaction creates therefore counts as missing."""
+        if self.level >= IN_ORDER_LEVEL or operation[0] != CREATE or not is_rule(operation[3]):
             return operation
         _, path, data, (rule,), *rest = operation
         try:
             parent = self._existing(parent_path(path), MAY_CREATE)
         except _RefusedError as refusal:
             return REFUSE, refusal.code
-        return CREATE, path, data, inherited(parent.acl, rule, self._who, self._permits), *rest
+        return CREATE, path, data, self._inherited(parent, rule), *rest
+
+    def _inherited(self, parent: ModelNode, rule: Any) -> Any:
+        return inherited(parent.acl, rule, self._who, self._permits, self.level)
 
     def _operation(self, kind: int, session: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
         if kind == REFUSE:
@@ -221,7 +226,7 @@ class Tree:
     ) -> tuple[Any, ...]:
         parent = self._existing(parent_path(path), MAY_CREATE)
         if is_rule(acl):
-            acl = inherited(parent.acl, acl[0], self._who, self._permits)
+            acl = self._inherited(parent, acl[0])
         if mode in SEQUENTIAL_MODES:
             path = f"{path}{parent.created:010d}"
         if path in self.nodes:

@@ -41,7 +41,6 @@ class StoreTree(Tree):
     def __init__(self):
         super().__init__()
         self._permits = self._permits_writer
-        self.level = 1
         self.log_ms = 0
         self.session = 0
         self.address = ""
@@ -183,7 +182,7 @@ class StoreModel(log.Model):
             case codes.END_ALL_SESSIONS:
                 body = (ended,)
             case codes.RAISE_FEATURE_LEVEL:
-                self.tree.level, body = arguments[0], arguments
+                body = arguments
         return answer.kind, answer.session, generation, answer.seq, code, body
 
     def _sequenced(self, kind, session, generation, seq, acked, args):

@@ -23,7 +23,7 @@ from coord.model import commands, requests
 from coord.model.acl import OPEN, SUPER
 from coord.model.commands import STAMP
 from coord.model.errors import StorageError, TransactionError
-from coord.model.features import INHERIT_LEVEL
+from coord.model.features import INHERIT_IN_ORDER_LEVEL, INHERIT_LEVEL
 from coord.model.null_data import NULL_DATA
 from coord.raft.types import EntryKind, Incarnation, LogSlice, Member, Membership, NodeId
 from coord.store.apply.applied import Applied, AppliedBatch, ApplyLimits
@@ -58,6 +58,11 @@ INHERITING = st.tuples(
         min_size=3,
         max_size=6,
     ),
+)
+IN_ORDER = st.lists(
+    st.tuples(PICKS, strategies.inheriting_transactions("/a"), strategies.identities(), LAGS),
+    min_size=2,
+    max_size=4,
 )
 CLIENT_ADDRESSES = (("0.0.0.0:5",), ("c:1",), ("c:1", "d:2"))
 """Those of each membership. With the first, /zookeeper/config lists no servers."""
@@ -506,6 +511,25 @@ class TreeAtLevel7(TreeAgainstModel):
         self.write([(1, requests.SetAcl("/a", acl, -1), (SUPER,), 0), *writes])
 
 
+class TreeAtLevel8(TreeAtLevel7):
+    """The first creates inherit at level 7, and the later ones at any position of a transaction."""
+
+    @initialize(rounds=st.lists(INHERITING, min_size=3, max_size=5), more=IN_ORDER)
+    def inherit_first(self, rounds: list[Any], more: list[Any]) -> None:  # type: ignore[override]
+        self.write([(1, requests.Create("/a", b"", OPEN, 0, 0), None, 0)])
+        self.inherit(rounds[0])
+        self.append(commands.raise_feature_level(INHERIT_IN_ORDER_LEVEL))
+        for drawn in rounds:
+            self.inherit(drawn)
+            self.inherit_in_order(more)
+
+    @rule(writes=IN_ORDER)
+    def inherit_in_order(self, writes: list[Any]) -> None:
+        self.write(writes)
+
+
+TestTreeAtLevel8 = pytest.mark.slow(TreeAtLevel8.TestCase)
+TestTreeAtLevel8.settings = settings(max_examples=30, stateful_step_count=10, deadline=None)
 TestTreeAtLevel7 = pytest.mark.slow(TreeAtLevel7.TestCase)
 TestTreeAtLevel7.settings = settings(max_examples=30, stateful_step_count=10, deadline=None)
 TestTreeAtLevel2 = pytest.mark.slow(TreeAtLevel2.TestCase)

@@ -6,7 +6,8 @@ import random
 from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import requests as rq
-from coord.model.acl import ALL, OPEN, READ, READ_ONLY, WRITE, Acl
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, READ_ONLY, WRITE, Acl
+from coord.model.inherit_rules import INHERITED
 from coord.model.znode import CreateMode, Stat
 from coord.node.gateway.auth.identity import digest_of
 from jepsen_lite.replay.codes import CREATE, SET
@@ -323,13 +324,23 @@ class Restricted:
             lambda: delete(f"{path}/below"),
             lambda: multi(rq.Check(path, ANY), set_data(path, value)),
             lambda: multi(rq.Compare(path, "version", "<", 5), create(f"{path}/below")),
+            lambda: create(f"{path}/below", value, acl=INHERITED),
+            lambda: get(f"{path}/below"),
+            lambda: set_data(f"{path}/below", value),
+            lambda: multi(
+                create(path, value, acl=self._acl()),
+                create(f"{path}/below", value, acl=INHERITED),
+                set_data(f"{path}/below", value),
+                rq.Check(path, ANY),
+            ),
         )
         return self._stream.choice(choices)()
 
     def _acl(self) -> tuple[Acl, ...]:
         own = tuple(Acl(ALL, *identity) for identity in self.who) or OPEN
         written = (Acl(READ | WRITE, "world", "anyone"), *own)
-        return self._stream.choice((OPEN, own, READ_ONLY + own, written))
+        may_create = tuple(Acl(CREATE | DELETE | ADMIN, *it) for it in self.who) or OPEN
+        return self._stream.choice((OPEN, own, READ_ONLY + own, written, READ_ONLY + may_create))
 
     def answered(self, op: Op) -> None:
         pass

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import CREATE, PERSONAL, Acl, load_in_steps, unpack
+from coord.model.acl import CREATE, PERSONAL, Acl, load_in_steps, permits, unpack
 from coord.model.acl_validation import resolve_acl_in_steps
 from coord.model.authorization import Who, require_acl, role_allows
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
@@ -92,9 +92,15 @@ def _for_apply(
     if rule != INHERITED or any(scheme in PERSONAL for scheme, _ in who):
         return rule
     # This server's tree may be outdated, so the logged rule must be one that widens no entry.
-    if not packed or (is_short and short_copy(packed, rule[0], caller_at(parent, who)) == packed):
+    if not packed:
         return _EXACT_COPY
-    return None
+    if not is_short:
+        return None
+    caller = caller_at(parent, who)
+    gains = (
+        permits(unpack(packed), CREATE, caller) and short_copy(packed, rule[0], caller) != packed
+    )
+    return None if gains else _EXACT_COPY
 
 
 @lru_cache(maxsize=1_024)
