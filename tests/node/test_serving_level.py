@@ -30,6 +30,8 @@ class OldCluster(Trio):
     """A cluster at ``level`` with ``upgrade.hold``. Its first leader stands for one of the previous
     release, which keeps the level. Every later leader runs this release."""
 
+    level = SERVING_LEVEL
+
     def __init__(self, level=OLD):
         self.hands, self.failures = Hands(), []
         self.servers = [Server(self, number) for number in (1, 2, 3)]
@@ -73,9 +75,10 @@ def assert_raised_first(server):
     """Only raises precede the one raise to SERVING_LEVEL."""
     found = commands_of(server)
     levels = [it[-1] for it in found if it[0] == commands.RAISE_FEATURE_LEVEL]
-    assert levels.index(SERVING_LEVEL) == len(levels) - 1
-    assert {it[0] for it in found[: len(levels)]} == {commands.RAISE_FEATURE_LEVEL}
-    assert server.store.machine.feature_level == SERVING_LEVEL
+    count = levels.index(SERVING_LEVEL) + 1
+    assert all(it > SERVING_LEVEL for it in levels[count:])
+    assert {it[0] for it in found[:count]} == {commands.RAISE_FEATURE_LEVEL}
+    assert server.store.machine.feature_level == levels[-1]
 
 
 def test_a_client_that_connects_before_a_single_server_is_elected_is_served():

@@ -6,7 +6,7 @@ import random
 from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, READ_ONLY, WRITE, Acl
+from coord.model.acl import ALL, OPEN, READ, READ_ONLY, WRITE, Acl
 from coord.model.inherit_rules import INHERITED
 from coord.model.znode import CreateMode, Stat
 from coord.node.gateway.auth.identity import digest_of
@@ -339,7 +339,7 @@ class Restricted:
     def _acl(self) -> tuple[Acl, ...]:
         own = tuple(Acl(ALL, *identity) for identity in self.who) or OPEN
         written = (Acl(READ | WRITE, "world", "anyone"), *own)
-        may_create = tuple(Acl(CREATE | DELETE | ADMIN, *it) for it in self.who) or OPEN
+        may_create = tuple(Acl(ALL & ~(READ | WRITE), *it) for it in self.who) or OPEN
         return self._stream.choice((OPEN, own, READ_ONLY + own, written, READ_ONLY + may_create))
 
     def answered(self, op: Op) -> None:
