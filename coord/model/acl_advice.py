@@ -52,7 +52,7 @@ def _is_unresolved(before: Sequence[Any], failed: Any, code: int, text: str) -> 
     rule only in a transaction's last two operations, and only if the parent existed beforehand."""
     if not isinstance(failed, rq.Create) or code not in (InvalidAclError.code, NoNodeError.code):
         return False
-    if len(failed.acl) != 1:
+    if isinstance(failed.acl, str) or len(failed.acl) != 1:
         return False
     perms, scheme, who = failed.acl[0]
     if scheme != SCHEME or who not in (CALLER, CREATORS) or int(perms) & ADMIN:

@@ -142,15 +142,19 @@ CREATORS = [[13, "inherit", "creators"]]
         (CALLER, CALLER, "valid"),
         (CREATORS, CREATORS, "valid"),
         (CALLER, ACL, "valid"),
+        (CALLER, [[0, "inherit", "caller"]], "valid"),
         (CALLER, CREATORS, "garbled"),
         (CALLER, [[3, "inherit", "caller"]], "garbled"),
         (ACL, CALLER, "garbled"),
     ],
 )
-def test_an_inherit_rule_is_logged_as_sent_or_as_the_parents_acl(sent, logged, verdict) -> None:
-    service = Service()
-    call = service.write(service.one, MULTI, ((CREATE, "/a", b"", logged, 0, 0),))
-    call.args[0][3] = sent
+@pytest.mark.parametrize("is_single", [False, True])
+def test_an_inherit_rule_is_logged_as_sent_or_as_the_parents_acl(sent, logged, verdict, is_single):
+    service, create = Service(), (CREATE, "/a", b"", logged, 0, 0)
+    if is_single:
+        service.write(service.one, *create).args[2] = sent
+    else:
+        service.write(service.one, MULTI, (create,)).args[0][3] = sent
 
     assert _rules(service.history()) == {verdict}
 

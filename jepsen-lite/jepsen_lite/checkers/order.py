@@ -338,22 +338,30 @@ def _is_request(call: Call, answer: Answer) -> bool:
         return False
     if answer.kind == MULTI:
         sent = [[_PART_CODES.get(name), *rest] for name, *rest in call.args]
-        return is_same_transaction(sent, answer.arguments[0])
-    same: bool = call.args == plain(answer.arguments)
-    return same
+        return _is_logged_as(plain(sent), plain(answer.arguments[0]))
+    return _is_logged_as([[answer.kind, *call.args]], [[answer.kind, *plain(answer.arguments)]])
 
 
-def is_same_transaction(sent: Any, logged: Any) -> bool:
-    return len(sent) == len(logged) and all(map(_is_same_operation, plain(sent), plain(logged)))
+def _is_logged_as(sent: list[list[Any]], logged: list[list[Any]]) -> bool:
+    """Whether the operations ``logged`` stand for ``sent``.
 
-
-def _is_same_operation(sent: list[Any], logged: list[Any]) -> bool:
-    # Below feature level 7, a server replaces an ``inherit`` rule with a copy of the parent's ACL,
-    # which in the workloads is world:anyone. If the parent is missing, it logs a refusal instead.
-    if sent[0] == CREATE and [entry[1:] for entry in sent[3]] == [["inherit", "caller"]]:
-        resolved = [*sent[:3], [[31, "world", "anyone"]], *sent[4:]]
-        return logged in (sent, resolved) or logged[:2] == [REFUSE, NO_NODE]
-    return sent == logged
+    While feature level 7 is held, a server can replace an ``inherit`` rule with one that adds no
+    permission, or with the parent's ACL, which in the workloads is world:anyone. If the parent is
+    missing, it refuses the create and the operations after it.
+    """
+    if len(sent) != len(logged):
+        return False
+    for one, other in zip(sent, logged, strict=True):
+        if one == other:
+            continue
+        if one[0] != CREATE or [entry[1:] for entry in one[3]] != [["inherit", "caller"]]:
+            return False
+        if other[:2] == [REFUSE, NO_NODE]:
+            return True
+        copies = ([[0, "inherit", "caller"]], [[31, "world", "anyone"]])
+        if other not in ([*one[:3], acl, *one[4:]] for acl in copies):
+            return False
+    return True
 
 
 # --- time ---------------------------------------------------------------------------------------
