@@ -9,8 +9,9 @@ from __future__ import annotations
 from typing import Any
 
 from coord.model import requests
-from coord.model.acl import UNPACED_BYTES_MAX, Acl, load_in_steps
+from coord.model.acl import CREATE, UNPACED_BYTES_MAX, Acl, load_in_steps
 from coord.model.acl_validation import resolve_acl_in_steps
+from coord.model.authorization import role_allows
 from coord.model.errors import NoNodeError
 from coord.model.inherit_rules import INHERITING_MAX
 from coord.model.inheritance import inherited_acl, source_of
@@ -18,6 +19,17 @@ from coord.model.steps import Steps
 from coord.store.apply.acl_copies import is_rule
 from coord.store.apply.tree import Tree
 from coord.store.tables.znode_record import packed_acl_of
+
+
+def resolves_to_open(tree: Tree, path: str, who: list[Any] | None) -> bool:
+    """Whether ``resolve_rule`` would return the open ACL because the parent is open. This check
+    needs no steps, so the common create stays in the loop of ``apply_writes``."""
+    try:
+        if packed_acl_of(tree.find(source_of(path))[1]):
+            return False
+    except NoNodeError:
+        return False
+    return not who or role_allows(path, CREATE, tree.accounts.who(tuple(map(tuple, who))))
 
 
 def resolve_transaction(tree: Tree, operations: list[list[Any]]) -> Steps[None]:

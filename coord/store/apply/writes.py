@@ -14,12 +14,14 @@ from typing import Any, Final
 import msgpack
 
 from coord.model import requests
+from coord.model.acl import OPEN
 from coord.model.commands import STAMP
 from coord.model.errors import OK, CorruptionError, RequestError
 from coord.raft.types import LogSlice
 from coord.store.apply.acl_copies import is_rule
 from coord.store.apply.applied import Applied
 from coord.store.apply.batch import STEP_ACL_BYTES, ApplyContext, Outcome, obstacle
+from coord.store.apply.inherited_acls import resolves_to_open
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES, has_list
 from coord.store.apply.quotas import STATS_SUFFIX
 from coord.store.tables.journal_rows import CHANGE_INLINE_BYTES_MAX, ROW_HEAD, pack_extra
@@ -153,10 +155,15 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
 
 def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
     """Whether the loop must leave a command to ``dispatch``. Before the loop creates a quota's
-    stats znode, ``dispatch`` must call ``measure_ahead`` to count the subtree's usage."""
+    stats znode, ``dispatch`` must call ``measure_ahead`` to count the subtree's usage.
+
+    At level 7, a rule below an open parent is replaced in ``fields`` by the open ACL.
+    """
     if fields[KIND] == requests.CREATE:
         if ctx.tree.inherits_ahead and is_rule(fields[ACL]):
-            return True
+            if not resolves_to_open(ctx.tree, fields[PATH], fields[WHO]):
+                return True
+            fields[ACL] = [list(OPEN[0])]
         return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
     return fields[KIND] not in ctx.operations
 

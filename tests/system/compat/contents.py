@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+from functools import partial
 
 import pytest
 
-from coord.model.acl import ALL, READ
+from coord.model.acl import ALL, OPEN, READ
 from coord_client import READ_ONLY, Acl, CreateMode, connect, digest_id, errors
 from tests.support.zookeeper.wire import Wire
 
@@ -44,12 +45,15 @@ async def fill(server, root, batches=6):
         await client.create(f"{root}/recreated", b"first")
         await client.delete(f"{root}/recreated")
         async with client.transaction() as txn:
-            txn.check(root, 0).create(f"{root}/recreated", b"second").set(root, b"root")
-            txn.create(f"{root}/container", mode=CreateMode.CONTAINER)
-            txn.create(f"{root}/container/child")
+            # The last release lets only two operations of a transaction inherit their ACL.
+            create = partial(txn.create, acl=OPEN)
+            txn.check(root, 0)
+            create(f"{root}/recreated", b"second").set(root, b"root")
+            create(f"{root}/container", mode=CreateMode.CONTAINER)
+            create(f"{root}/container/child")
             # The child keeps the expired znode until a test deletes the child.
-            txn.create(f"{root}/expired", mode=CreateMode.PERSISTENT_TTL, ttl_s=0.001)
-            txn.create(f"{root}/expired/child")
+            create(f"{root}/expired", mode=CreateMode.PERSISTENT_TTL, ttl_s=0.001)
+            create(f"{root}/expired/child")
         with pytest.raises(errors.RequestError):
             await client.transaction().set(root, b"rolled back").check(root, 99).commit()
         await client.create(f"{root}/ttl-", mode=CreateMode.PERSISTENT_SEQUENTIAL_TTL, ttl_s=86_400)

@@ -33,10 +33,10 @@ async def fill(server, root):
         async with client.transaction() as txn:
             txn.create(f"{parent}/first-of-two", acl=FOR_CREATORS)
             txn.create(f"{parent}/second-of-two", acl=FOR_CALLER)
-        # A rule sees the tree as it was before its transaction, so this parent does not exist.
+        # Level 7 refuses the child, whose parent is new. Later levels fail at the check.
         txn = client.transaction().create(f"{parent}/refused")
         with pytest.raises(errors.RequestError):
-            await txn.create(f"{parent}/refused/child", acl=FOR_CALLER).commit()
+            await txn.create(f"{parent}/refused/child", acl=FOR_CALLER).check(parent, 99).commit()
         # The children keep the ACL that the parent had when they were created.
         await client.set_acl(parent, PARENT[:1])
     async with connect(server.client) as stranger:

@@ -55,24 +55,25 @@ _OPERATION_ENTRIES: Final = 10
 def needs_gateway(request: Any, parents: ParentAcls, who: Who) -> bool:
     """Whether a write has a rule that cannot be left to apply."""
     operations = operations_of(request)
-    return any(
-        has_rule(it) and _for_apply(operations, at, parents, who) is None
-        for at, it in enumerate(operations)
-    )
+    for at, it in enumerate(operations):
+        if has_rule(it) and _for_apply(operations, at, parents, who) is None:
+            return True
+    return False
 
 
 def with_rules_for_apply(request: Any, parents: ParentAcls, who: Who) -> Any:
     """Return the write to propose, if ``needs_gateway`` is false."""
     operations = operations_of(request)
-    last = [
-        it._replace(acl=_for_apply(operations, at, parents, who)) if has_rule(it) else it
-        for at, it in enumerate(
-            operations[-INHERITING_MAX:], max(0, len(operations) - INHERITING_MAX)
-        )
-    ]
-    if type(request) is rq.Multi:
-        return rq.Multi((*operations[:-INHERITING_MAX], *last))
-    return last[0]
+    for at in range(len(operations))[-INHERITING_MAX:]:
+        it = operations[at]
+        if has_rule(it) and (rule := _for_apply(operations, at, parents, who)) != it.acl:
+            assert rule is not None, "the write does not need the gateway"
+            create = rq.Create(it.path, it.data, rule, it.mode, it.ttl_ms)
+            if type(request) is not rq.Multi:
+                return create
+            operations = (*operations[:at], create, *operations[at + 1 :])
+            request = rq.Multi(operations)
+    return request
 
 
 def _for_apply(
@@ -83,13 +84,13 @@ def _for_apply(
         return None
     rule: tuple[Acl, ...] = operations[at].acl
     parent = source_of(operations[at].path)
-    if any(type(it) in _CHANGES_PARENT and it.path == parent for it in operations[:at]):
+    if at and any(type(it) in _CHANGES_PARENT and it.path == parent for it in operations[:at]):
         return None
     packed = parents.packed(parent) or b""
     is_short = len(packed) <= SHORT_BYTES_MAX
     if packed and is_short and not _is_valid(packed):
         return None
-    if rule != INHERITED or any(scheme in PERSONAL for scheme, _ in who):
+    if rule != INHERITED or not PERSONAL.isdisjoint(dict(who)):
         return rule
     # This server's tree may be outdated, so the logged rule must be one that widens no entry.
     if not packed:

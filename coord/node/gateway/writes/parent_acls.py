@@ -39,13 +39,10 @@ class ParentAcls:
                 self._cached[parent] = packed
         return packed
 
-    def inherited_bytes(self, operations: tuple[Any, ...], written: dict[str, int]) -> int:
+    def inherited_bytes(self, operations: tuple[Any, ...]) -> int:
         """Estimate the size of the ACLs that apply will copy for ``operations``. The count stops
-        when it would fill the write window, because long ACLs are slow to look up.
-
-        ``written`` has the ACL sizes of the znodes that earlier operations of the write have
-        created or changed, and is updated.
-        """
+        when it would fill the write window, because long ACLs are slow to look up."""
+        written: dict[str, int] = {}  # The ACL sizes that earlier operations have set.
         total, explicit, last, size = 0, 0, "", 0
         for it in operations:
             kind = type(it)
