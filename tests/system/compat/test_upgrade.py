@@ -9,13 +9,14 @@ import sys
 
 import pytest
 
+from coord.model.acl import ALL, Acl
 from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
 from tests.support.cluster.commands import coord_output
 from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
 from tests.support.cluster.releases import COMPAT, CURRENT, LAST_RELEASE
 from tests.support.sampling import sampled
-from tests.system.compat import contents, contents_level_2, contents_level_3
+from tests.system.compat import contents, contents_level_2, contents_level_3, contents_level_7
 from tests.system.compat.compare import assert_compatible
 
 pytestmark = pytest.mark.integration
@@ -24,6 +25,8 @@ LONG_SESSIONS = {"COORD_SESSIONS_TIMEOUT_MS_MAX": "400000"}
 """Some sessions have no client between the steps, and must last as long as the test."""
 PROGRAMS = sorted(file.stem for file in COMPAT.glob("program*.py"))
 """They were written against various releases, and all follow the manual of the last one."""
+NEED_NEW_SERVERS = ("program_0_4", "program_0_11")
+"""With the current client, their transactions inherit ACLs in ways that the last release lacks."""
 
 
 @contextlib.asynccontextmanager
@@ -76,12 +79,16 @@ async def test_program_runs_on_the_current_code(name, tmp_path):
 
 
 @pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_10", "program_0_11"]))
-@pytest.mark.parametrize("released", ["client", "server"])
-async def test_program_runs_whether_the_client_or_the_server_is_upgraded_first(
-    released_source, released, name, tmp_path
-):
-    sources = (released_source, CURRENT) if released == "client" else (CURRENT, released_source)
-    await _run_program(name, *sources, tmp_path)
+async def test_program_runs_if_the_server_is_upgraded_first(released_source, name, tmp_path):
+    await _run_program(name, released_source, CURRENT, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "name",
+    sampled([it for it in PROGRAMS if it not in NEED_NEW_SERVERS], ["program", "program_0_10"]),
+)
+async def test_program_runs_if_the_client_is_upgraded_first(released_source, name, tmp_path):
+    await _run_program(name, CURRENT, released_source, tmp_path)
 
 
 def test_released_example_runs(released_source, coord_cluster):
@@ -118,8 +125,8 @@ async def test_rolling_upgrade_and_the_way_back_keep_sessions_and_locks(released
         steps = _upgrade_and_downgrade(first, second, third, released_source)
         hosts = ",".join(each.client for each in servers)
         async with (
-            _running_program("program_0_10", released_source, hosts),
-            _running_program("program_0_11", CURRENT, hosts),
+            _running_program("program_0_11", released_source, hosts),
+            _running_program("program_0_10", CURRENT, hosts),
             _load(hosts, (released_source, CURRENT)) as pause,
         ):
             for number, (server, end, version, leader, entry) in enumerate(steps):
@@ -138,6 +145,7 @@ async def test_rolling_upgrade_and_the_way_back_keep_sessions_and_locks(released
                     await _make_leader(leader)
                     await contents.fill(entry, root, batches=1)
                     level_2[root] = await contents_level_2.fill(entry, root)
+                    await _assert_transactions_inherit(first, f"{root}/inheriting")
                 await _assert_level_is_kept(first, level)
                 async with pause:
                     await _assert_equal_digests(servers)
@@ -150,6 +158,7 @@ async def test_rolling_upgrade_and_the_way_back_keep_sessions_and_locks(released
                 await asyncio.to_thread(server.serve, CURRENT, servers)
             await _finalize(second, level)
             await _assert_current_level_works(servers)
+            await _assert_transactions_inherit(first, "/inheriting")
             async with pause:
                 await _assert_equal_digests(servers)
         await contents.check_behaviour(third, "/before")
@@ -209,6 +218,18 @@ async def _load(hosts, sources):
             tasks.create_task(take_locks(source, f"{contents.LOAD}/{number}"))
         yield pause
         done.set()
+
+
+async def _assert_transactions_inherit(server, folder):
+    """``server`` runs the current version. The leader and the other servers may not."""
+    async with connect(server.client, auth=contents_level_7.LOGIN) as client:
+        acl = (Acl(ALL, *contents_level_7.HEIR),)
+        paths = [f"{folder}/a", f"{folder}/a/b", f"{folder}/c", f"{folder}/d"]
+        async with client.transaction() as txn:
+            txn.create(folder).set_acl(folder, acl)
+            for path in paths:
+                txn.create(path)
+        assert {(await client.get_acl(it))[0] for it in paths} == {acl}
 
 
 async def _assert_level_is_kept(server, level):
