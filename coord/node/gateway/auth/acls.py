@@ -15,7 +15,7 @@ from coord.model.acl_validation import resolve_acl_in_steps
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.errors import TooLargeError
 from coord.model.inherit_rules import INHERITED
-from coord.model.inheritance import has_rule
+from coord.model.inheritance import has_rule, operations_of
 from coord.model.limits import WRITE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def default_acl(conn: Connection) -> tuple[Acl, ...]:
 def has_only_default_acls(request: Any, conn: Connection) -> bool:
     """Whether ``with_acls_resolved`` can be skipped, because it would change nothing."""
     default = default_acl(conn)
-    for it in request.operations if type(request) is rq.Multi else (request,):
+    for it in operations_of(request):
         kind = type(it)
         needs_check = kind is rq.SetAcl or (kind is rq.Create and it.acl != default)
         if needs_check and it.acl != OPEN:
