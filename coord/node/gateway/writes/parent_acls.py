@@ -8,12 +8,14 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.inherit_rules import INHERITED
 from coord.model.inheritance import SHORT_BYTES_MAX, has_rule
+from coord.model.limits import MIB
 from coord.model.paths import ROOT
-from coord.node.gateway.writes.window import WINDOW_BYTES
 
 if TYPE_CHECKING:
     from coord.node.gateway.base.tree import CurrentTree
 
+_COUNTED_BYTES_MAX: Final = MIB
+"""A write that costs this much fills the write window by itself."""
 _CACHED_MAX: Final = 1_024
 _ENTRY_BYTES: Final = 10
 """The approximate stored size of an ACL entry without its id."""
@@ -59,11 +61,11 @@ class ParentAcls:
                 if size:
                     written[path] = size
                     total += size
-                    if total >= WINDOW_BYTES:
+                    if total >= _COUNTED_BYTES_MAX:
                         break
             elif acl is not OPEN and not isinstance(acl, str):
                 written[path], last = sum([_ENTRY_BYTES + len(entry.id) for entry in acl]), ""
                 explicit += written[path]
-                if explicit >= WINDOW_BYTES:  # The payload alone fills the window.
+                if explicit >= _COUNTED_BYTES_MAX:  # The payload alone fills the window.
                     break
         return total
