@@ -10,7 +10,7 @@ from coord.health.status_views import NodeView
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.errors import NotReadyError
-from coord.model.features import SERVING_LEVEL
+from coord.model.features import FEATURE_LEVEL, SERVING_LEVEL
 from coord.node.access import NodeAccess
 from coord.raft import EntryKind, Index, Member, Membership
 from coord.raft.messages import AppendEntries, TimeoutNow
@@ -89,6 +89,7 @@ def test_a_client_that_connects_before_a_single_server_is_elected_is_served():
 
     assert peer.reply(xid).code == 0
     assert_raised_first(server)
+    assert commands_of(server)[1][-1] == FEATURE_LEVEL
 
 
 @pytest.mark.parametrize("level", [0, 1, OLD, SERVING_LEVEL - 1])

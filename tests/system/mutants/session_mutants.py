@@ -247,7 +247,7 @@ MEMBERS: Final = (
         (0,),
         "a new leader raises a low level before any other command",
         "coord.node.core.features",
-        "return [commands.raise_feature_level(SERVING_LEVEL)]",
+        "return [commands.raise_feature_level(it) for it in levels]",
         "return []",
     ),
 )
