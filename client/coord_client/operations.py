@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Any, Final, Protocol
 
+from coord.model.acl_advice import explained
 from coord.model.errors import (
     OK,
     ConnectionLostError,
@@ -128,7 +129,7 @@ class Operation:
     def fail(self, error: CoordError) -> None:
         """Pass ``error`` to the caller, if it is still waiting."""
         if not self.waiter.done():
-            self.waiter.set_exception(error)
+            self.waiter.set_exception(explained(self.request, error))
 
     def time_out(self, why: str) -> None:
         """Fail with OperationTimeoutError."""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from coord.model import requests as rq
+from coord.model.acl_advice import explained
 from coord.model.errors import (
     BY_CODE,
     BadArgumentsError,
@@ -16,6 +17,7 @@ from coord.model.errors import (
     TransactionError,
     from_code,
 )
+from coord.model.inherit_rules import INHERITED
 from coord.model.limits import TXN_OPERATIONS_MAX
 from coord.model.steps import Steps
 from coord.model.znode import CreateMode
@@ -59,7 +61,7 @@ def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
     mode = mode_of(body)
     acl = yield from acl_of(member(body, "acl", list, None))
     data = yield from value_of(body)
-    return path, data, acl, int(mode), member(body, "ttl_ms", int, 0)
+    return path, data, acl or INHERITED, int(mode), member(body, "ttl_ms", int, 0)
 
 
 def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
@@ -139,7 +141,10 @@ async def perform(call: Call, write: Any, guard: rq.Guard | None = None) -> tupl
         raise NoAuthError("an ephemeral znode requires a session: open one (POST /v1/sessions)")
     seq = sequence_of(call.request)
     if guard is None:
-        reply = await _write(call, write, seq)
+        try:
+            reply = await _write(call, write, seq)
+        except (NoAuthError, TransactionError) as error:
+            raise explained(write, error) from None
         return reply, reply.body
     try:
         reply = await _write(call, rq.Multi((guard, write)), seq)
