@@ -23,6 +23,10 @@ def can_send(entry: Acl) -> bool:
     return is_valid and 0 < entry.perms <= ALL and not is_redacted(entry)
 
 
+def can_copy(acl: Sequence[Acl]) -> bool:
+    return bool(acl) and all(map(can_send, acl))
+
+
 def is_redacted(entry: Acl) -> bool:
     return entry.scheme == "digest" and entry.id.endswith(":x")
 

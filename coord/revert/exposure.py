@@ -9,15 +9,26 @@ from typing import Final, Literal
 from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE, Acl
 from coord.model.paths import parent_of
 from coord.model.steps import Steps
-from coord.revert.acls import disclosed, for_everyone, gained, keeping_acls, without_hash
+from coord.revert.acls import disclosed, for_everyone, gained, without_hash
+from coord.revert.guards import Guard, Origin
 from coord.revert.names import shown_path
 from coord.revert.past import Changed, Past
 
 Kind = Literal[
-    "opened", "below_protected", "open_parent", "public_value", "stays_open", "as_before"
+    "opened",
+    "reopened",
+    "below_protected",
+    "open_parent",
+    "public_value",
+    "stays_open",
+    "as_before",
 ]
 KINDS: Final[dict[Kind, tuple[str, str]]] = {
     "opened": ("becomes more open than it is now", "become more open than they are now"),
+    "reopened": (
+        "is created more open than it was when it was deleted",
+        "are created more open than they were when they were deleted",
+    ),
     "below_protected": (
         "is created more open than its parent",
         "are created more open than the znode above them",
@@ -40,6 +51,12 @@ KINDS: Final[dict[Kind, tuple[str, str]]] = {
     ),
 }
 """The singular and plural message for each kind of exposure."""
+_BY_GUARD: Final[dict[Origin, Kind]] = {
+    "present": "opened",
+    "last": "reopened",
+    "parent": "below_protected",
+    "source": "as_before",
+}
 PATHS_MAX: Final = 3
 _IDENTITIES_MAX: Final = 3
 _ID_CHARACTERS_MAX: Final = 100
@@ -82,76 +99,40 @@ class Exposure:
 
 
 def of_writing_acls(
-    past: Past, root: str, written: Mapping[str, Changed], open_now: Mapping[str, list[Acl]]
+    root: str,
+    written: Mapping[str, Changed],
+    guards: Mapping[str, Guard],
+    open_now: Mapping[str, list[Acl]],
 ) -> Steps[list[Exposure]]:
-    """Return the exposures of a plan that writes the target ACLs. ``written`` is sorted by path.
-    ``open_now`` maps each znode whose ACL stays too open to its excess permissions."""
+    """Return the exposures of a plan that writes ACLs. ``open_now`` maps each znode whose ACL stays
+    too open to its excess permissions."""
     found = {kind: Exposure(kind) for kind in KINDS}
-    # Maps each "opened" or "below_protected" znode to the stricter ACL that it exceeds. New
-    # children are compared with that ACL first, so that they are reported too.
-    standard: dict[str, tuple[Acl, ...]] = {}
     refilled = set()
-    for path, (then, now, *_) in written.items():
+    for path, (guard, origin) in guards.items():
         yield
-        if then and now and (granted := gained(then.acl, now.acl)):
-            found["opened"].add(path, granted)
-            standard[path] = now.acl
-        elif then and not now:
-            parent = parent_of(path)
-            refilled.add(parent)
-            acl, original = _acls_of(parent, past, root, written)
-            if parent in standard and (original is None or gained(then.acl, standard[parent])):
-                acl = standard[parent]
-            if acl is None or not (granted := gained(then.acl, acl)):
-                continue
-            if not acl:  # The parent's ACL is unreadable.
-                granted = for_everyone(granted) if past.is_foreign else []
-            elif original is not None and not gained(granted, gained(then.acl, original)):
-                found["as_before"].add(path, granted)
-                continue
-            if granted:
-                found["below_protected"].add(path, granted)
-                standard[path] = acl
+        then, now, *_ = written[path]
+        if not now:
+            refilled.add(parent_of(path))
+        if then and (granted := _beyond(then.acl, guard)):
+            found[_BY_GUARD[origin]].add(path, granted)
     for path, granted in open_now.items():
         yield
         if path in refilled or len(path) >= len(root):
             found["open_parent" if path in refilled else "stays_open"].add(path, granted)
     found["open_parent"].protect = found["stays_open"].protect = {"restore_acls": True}
-    if standard and (yield from _can_keep_acls(past, root, written)):
-        found["opened"].protect = found["below_protected"].protect = {"keep_acls": True}
     return [it for it in found.values() if it.count]
 
 
-def _acls_of(
-    parent: str, past: Past, root: str, written: Mapping[str, Changed]
-) -> tuple[tuple[Acl, ...] | None, tuple[Acl, ...] | None]:
-    """A parent's ACL after the revert, and its ACL in the target state. Either may be None, for
-    example if the parent is missing. An unreadable ACL is empty."""
-    znode = written.get(parent) or past.around.get(parent) or past.znodes.get(parent)
-    if znode is None:
-        return None, None
-    after = znode.then if parent in written else znode.now
-    if after is None:
-        return None, None
-    original = znode.then and znode.then.acl
-    # A target ACL from another path or cluster counts only if the parent is in the subtree and has
-    # that ACL after the revert.
-    if past.is_foreign and (len(parent) < len(root) or original != after.acl):
-        original = None
-    return after.acl, original
-
-
-def _can_keep_acls(past: Past, root: str, written: Mapping[str, Changed]) -> Steps[bool]:
-    kept = yield from keeping_acls(past)
-    return not (
-        yield from of_keeping_acls(past, root, {it: kept[it] for it in written if it in kept})
-    )
+def _beyond(acl: tuple[Acl, ...], guard: tuple[Acl, ...]) -> list[Acl]:
+    """What ``acl`` grants beyond ``guard``. If that is unreadable, only ``world`` is reported."""
+    return gained(acl, guard) if guard else for_everyone(acl)
 
 
 def of_keeping_acls(past: Past, root: str, written: Mapping[str, Changed]) -> Steps[list[Exposure]]:
     """Find the restored values that gain readers because the revert keeps the current ACLs instead
     of writing the target ACLs. ``written`` comes from ``keeping_acls``."""
     found = Exposure("public_value", {"keep_acls": False})
+    reopened = Exposure("reopened", {"keep_acls": False})
     # Maps each written znode to the existing one whose ACL it gets.
     donors: dict[str, str] = {}
     for path, znode in written.items():
@@ -162,7 +143,11 @@ def of_keeping_acls(past: Past, root: str, written: Mapping[str, Changed]) -> St
         )
         if path in past.znodes and (granted := disclosed(past.znodes[path], znode, counterpart)):
             found.add(path, granted)
-    return [found] if found.count else []
+            continue
+        last = past.last_acls.get(path)
+        if znode.then and last is not None and (granted := _beyond(znode.then.acl, last)):
+            reopened.add(path, granted)
+    return [it for it in (reopened, found) if it.count]
 
 
 def describe(exposure: Exposure, name: Callable[[str], str] = str) -> str:

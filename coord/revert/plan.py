@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final, Literal, NamedTuple
@@ -16,7 +17,7 @@ from coord.model.sorting import sorted_in_steps
 from coord.model.steps import Steps
 from coord.model.work_queues import ITEM
 from coord.model.znode import CreateMode
-from coord.revert import acls, exposure, lockout, order
+from coord.revert import acls, exposure, guards, lockout, order
 from coord.revert.exclusions import Exclusions, near_misses, refuse_mistyped
 from coord.revert.names import is_system, sequence_number
 from coord.revert.past import Changed, Past, State, value_changed
@@ -36,11 +37,17 @@ class Item(NamedTuple):
     reason: Reason | None = None
     is_more_open: bool = False
     """Whether to report that the znode keeps a more open ACL than in the target state."""
+    keeps_acl: bool = False
+    """Whether the znode gets its guard, because that is stricter than the source's ACL."""
 
     @property
     def note(self) -> str:
-        text = self.reason.value if self.reason else ""
-        return f"{text}; its ACL is more open" if self.is_more_open else text
+        notes = (
+            self.reason and self.reason.value,
+            self.is_more_open and "its ACL is more open",
+            self.keeps_acl and "keeps the stricter ACL",
+        )
+        return "; ".join(it for it in notes if it)
 
 
 @dataclass(slots=True)
@@ -59,6 +66,10 @@ class Plan:
     """How many of the created znodes are named like the items of a queue, and may run again."""
     exposures: list[exposure.Exposure] = field(default_factory=list)
     """One summary for each kind of exposure found. Warnings come first."""
+    kept_acls: list[str] = field(default_factory=list)
+    """The znodes whose guard is stricter than the source's ACL, which is therefore not written."""
+    guarding_parents: set[str] = field(default_factory=set)
+    """The existing znodes whose ACL decides that of a new child."""
     unknown_counters: list[str] = field(default_factory=list)
     """Znodes to report because they may issue a sequence number again."""
     acl_changes: dict[str, order.AclChange] = field(default_factory=dict)
@@ -99,10 +110,15 @@ def plan_revert(
     only_missing: bool = False,
     keep_acls: bool = False,
     restore_acls: bool = False,
+    allow_open: bool = False,
     excluded: Exclusions | None = None,
+    spell: Callable[[str], str] = str,
 ) -> Steps[Plan]:
     """Plan a revert from ``past``, which ``read_surroundings`` must have completed. Raises a
     RequestError to refuse the revert, for example if a value or ACL cannot be written.
+
+    Each written znode gets the stricter of its source's ACL and its guard, or with ``allow_open``
+    the source's. ``spell`` turns the name of such an argument into the user's word for it.
 
     With ``only_missing``, existing znodes are skipped. With ``keep_acls``, they keep their ACLs,
     and new znodes get their parent's. With ``restore_acls``, a skipped znode or an ancestor
@@ -119,6 +135,17 @@ def plan_revert(
     items = yield from _items(past, root, recursive, only_missing)
     open_now = yield from _reopened(past, root, items, restore=restore_acls)
     plan = Plan(expiring=(yield from _handle_emptied(past, root, items)))
+    wanted = yield from _written(items)
+    trusts_source = allow_open or not past.is_foreign
+    guarding = yield from guards.guards_of(original, root, wanted, trusts_source=trusts_source)
+    choice = guards.Choice()
+    if not (keep_acls or allow_open):
+        # ``restore_acls`` asks for the source's ACL on the znodes in ``open_now``.
+        ruled = {path: it for path, it in guarding.items() if path not in open_now}
+        choice = yield from guards.choose(past, wanted, ruled)
+        yield from _keep_guards(items, choice)
+    for reason, paths in choice.undecided.items():
+        yield from _refuse(reason, paths, past, root, wanted, spell)
     written: dict[str, Changed] = {}
     for path in (yield from sorted_in_steps([*items, *excluded.skipped])):
         yield
@@ -126,9 +153,12 @@ def plan_revert(
         if past.kept.get(path) is Reason.EXCLUDED_FROM_EXPORT:
             item = item._replace(znode=_UNREAD)
         then = item.znode.then
-        inherits = keep_acls or path in past.inheriting
-        if inherits and item.action == "create" and then and not _can_copy(then.acl):
+        inherits = keep_acls or (path in past.inheriting and not item.keeps_acl)
+        is_copied = inherits and item.action == "create" and then and not acls.can_copy(then.acl)
+        if is_copied or path in choice.inheriting:
             plan.inheriting.add(path)
+        if item.action == "create" and (inherits or guarding[path].origin != "last"):
+            plan.guarding_parents.add(parent_of(path))
         _check_writable(item, inherits=path in plan.inheriting)
         _check_permitted(item, items.get(parent_of(path)))
         plan.items.append(item)
@@ -139,10 +169,16 @@ def plan_revert(
     yield from _plan_counters(plan, past, root, items, only_missing)
     if not counters:
         plan.counters, plan.unknown_counters = {}, []
+    plan.kept_acls = list(choice.kept)
+    if plan.kept_acls and plan.is_empty:
+        reason = "the only change would be to open {}"
+        yield from _refuse(reason, plan.kept_acls, past, root, wanted, spell)
     plan.exposures = yield from (
         exposure.of_keeping_acls(original, root, written)
         if keep_acls
-        else exposure.of_writing_acls(past, root, written, open_now)
+        else exposure.of_writing_acls(
+            root, wanted | choice.kept, guarding, {} if restore_acls else open_now
+        )
     )
     plan.acl_changes = yield from order.acl_changes(written, plan.counters, past)
     if past.identities is not None:
@@ -152,6 +188,45 @@ def plan_revert(
     else:
         plan.undo_excluded = excluded.subtrees.tops
     return plan
+
+
+def _written(items: dict[str, Item]) -> Steps[dict[str, Changed]]:
+    written = {}
+    for path in (yield from sorted_in_steps(list(items))):
+        yield
+        if items[path].action != "skip":
+            written[path] = items[path].znode
+    return written
+
+
+def _keep_guards(items: dict[str, Item], choice: guards.Choice) -> Steps[None]:
+    for path, znode in choice.kept.items():
+        yield
+        item, then, now = items[path], znode.then, znode.now
+        is_done = item.action == "change" and then and now and not value_changed(then, now)
+        items[path] = item._replace(
+            action="skip" if is_done else item.action, znode=znode, keeps_acl=True
+        )
+
+
+def _refuse(
+    reason: str,
+    paths: list[str],
+    past: Past,
+    root: str,
+    written: dict[str, Changed],
+    spell: Callable[[str], str],
+) -> Steps[None]:
+    """Raise BadArgumentsError with the choices. ``keep_acls`` is one only if it exposes nothing."""
+    choices = [f"{spell('allow_open')} writes the source's ACLs"]
+    kept = yield from acls.keeping_acls(past)
+    instead = {it: kept[it] for it in written if it in kept}
+    if not (yield from exposure.of_keeping_acls(past, root, instead)):
+        choices.append(f"{spell('keep_acls')} writes only the values")
+    if all(len(it) > len(root) for it in paths):
+        choices.append(f"{spell('exclude')} leaves a znode out")
+    problem = reason.format(exposure.listed(paths, len(paths)))
+    raise BadArgumentsError(f"nothing was changed: {problem}. Choose: {'; '.join(choices)}")
 
 
 def _check_exclusions(plan: Plan, excluded: Exclusions) -> Steps[None]:
@@ -199,8 +274,8 @@ def _items(past: Past, root: str, recursive: bool, only_missing: bool) -> Steps[
 def _reopened(
     past: Past, root: str, items: dict[str, Item], *, restore: bool
 ) -> Steps[dict[str, list[Acl]]]:
-    """Map znodes whose ACL stays more open than their target ACL to the excess permissions. With
-    ``restore``, plan to write the target ACLs instead."""
+    """Map znodes whose ACL is more open than their target ACL to the excess permissions, if the
+    revert skips them. With ``restore``, plan to write their target ACLs."""
     found = {}
     inside = ((it.path, it.znode) for it in list(items.values()) if it.action == "skip")
     for path, znode in chain(past.around.items(), inside):
@@ -208,21 +283,16 @@ def _reopened(
         granted = acls.reopened(znode, past)
         if not granted or protection(path, znode.then) or protection(path, znode.now):
             continue
+        found[path] = granted
         if restore:
             assert znode.then is not None
             assert znode.now is not None
             differs = len(path) >= len(root) and value_changed(znode.then, znode.now)
             reason = Reason.ONLY_ACL if differs else None
             items[path] = Item("change", path, acls.with_only_acl(znode), reason)
-        else:
-            found[path] = granted
-            if path in items:
-                items[path] = items[path]._replace(is_more_open=True)
+        elif path in items:
+            items[path] = items[path]._replace(is_more_open=True)
     return found
-
-
-def _can_copy(acl: tuple[Acl, ...]) -> bool:
-    return bool(acl) and all(map(acls.can_send, acl))
 
 
 def _allowed_item(path: str, past: Past, only_missing: bool) -> Item | None:

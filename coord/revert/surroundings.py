@@ -1,9 +1,10 @@
-"""Reads what a plan needs besides the changed znodes: the ACLs of their parents, the identity of
-the caller, and sequence counters that advanced after the target subtree was saved."""
+"""Reads what a plan needs besides the changed znodes: the ACLs of their parents, the last ACLs of
+deleted znodes, the identity of the caller, and sequence counters that advanced after the target
+subtree was saved."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
@@ -11,6 +12,7 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, PERSONAL, ROLE, Acl, Identity
 from coord.model.errors import CompactedError, NoAuthError, NoNodeError
 from coord.model.paths import ROOT, SCRATCH, is_inside, name_of, parent_of
+from coord.model.sorting import sorted_in_steps
 from coord.model.steps import Steps, to_end
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
@@ -59,6 +61,7 @@ async def read_surroundings(
         for path in await run(_unchanged_parents(past)):
             now = await read_acl(ask, path)
             past.around[path] = Changed(now, now, acl_changed=False, counter=0)
+    past.last_acls = await read_last_acls(ask, past, run=run)
     await _read_caller(ask, past, root, proven)
     if counters and past.saved_at is not None:
         # ``Exclusions`` records what it matches. Use a copy, so that a znode that appears only in
@@ -84,6 +87,58 @@ async def read_acl(ask: Ask, path: str) -> State:
         acl = tuple(Acl(*entry) for entry in entries)
         return EMPTY._replace(data=None, stat=Stat.unpack(stat), acl=acl)
     return EMPTY._replace(data=None, acl=())
+
+
+async def read_last_acls(
+    ask: Ask,
+    past: Past,
+    changed: Collection[str] = (),
+    run: Callable[[Steps[Any]], Awaitable[Any]] = _at_once,
+) -> dict[str, tuple[Acl, ...]]:
+    """Return the value for ``Past.last_acls``. ``changed`` has the znodes that may have changed
+    since ``past`` was read."""
+    found: dict[str, tuple[Acl, ...]] = {}
+    unknown = await run(_sort_missing(past, changed, found))
+    forgotten: set[str] = set()
+    while path := await run(_next_to_look_up(unknown, forgotten)):
+        try:
+            request = rq.Admin(rq.HISTORY, {"path": path, "limit": 1, "omit_values": True})
+            changes, *_ = await ask(request)
+            found[path] = tuple(Acl(*it) for it in changes[0]["acl"]) if changes else ()
+        except NoAuthError:
+            found[path] = ()
+        except NoNodeError:
+            if past.saved_at is None:  # The delete was in the history a moment ago.
+                found[path] = ()
+            else:
+                forgotten.add(path)
+    return found
+
+
+def _sort_missing(
+    past: Past, changed: Collection[str], known: dict[str, tuple[Acl, ...]]
+) -> Steps[Iterator[str]]:
+    """Add the last ACLs that ``past`` shows to ``known``. Return the other missing znodes, parents
+    first."""
+    unknown = []
+    for path, znode in past.znodes.items():
+        yield
+        if znode.then and not (znode.now or znode.then.mode.is_ephemeral):
+            if znode.has_last_acl and path not in changed:
+                known[path] = znode.then.acl
+            else:
+                unknown.append(path)
+    return iter((yield from sorted_in_steps(unknown)))
+
+
+def _next_to_look_up(paths: Iterator[str], forgotten: set[str]) -> Steps[str | None]:
+    """A znode is deleted before its parent, so it has no history if its missing parent has none."""
+    for path in paths:
+        if parent_of(path) not in forgotten:
+            return path
+        forgotten.add(path)
+        yield
+    return None
 
 
 async def _read_parent(ask: Ask, past: Past, root: str) -> None:

@@ -384,6 +384,9 @@ class _Page:
             "then": old and self._state(path, old),
             "now": now and self._state(path, now),
             "acl_changed": bool(old and now and acl_of(old) != acl_of(now)),
+            "has_last_acl": bool(
+                old and not now and packed_acl_of(old) == self._history.last_packed_acl(path)
+            ),
             "counter": 0,
             "parent_perms": self._parent_perms(path),
         }

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -12,7 +12,12 @@ from coord.cli.common import context
 from coord.cli.common.arguments import PathType
 from coord.cli.common.context import Target
 from coord.cli.data.revert import sources
-from coord.cli.data.revert.options import from_path_option, scope_of, shared_options
+from coord.cli.data.revert.options import (
+    from_path_option,
+    scope_of,
+    shared_options,
+    show_values_option,
+)
 from coord.cli.data.revert.run import run
 from coord.cli.data.revert.sources import Options, Scope, Source
 from coord.revert.moment import Moment, parse_moment
@@ -71,6 +76,7 @@ def _spans(_ctx: click.Context, _param: click.Parameter, text: str | None) -> li
 )
 @click.option("--delete", is_flag=True, help="Delete the znodes that a readable export lacks.")
 @click.option("--hide-values", is_flag=True, help="Print no values or password hashes.")
+@show_values_option
 @shared_options
 @context.data_options
 def revert_command(
@@ -81,24 +87,18 @@ def revert_command(
     file: Path | None,
     from_path: str | None,
     spans: list[Span] | None,
-    only_missing: bool,
     recursive: bool,
-    delete: bool,
-    hide_values: bool,
     yes: bool,
-    dry_run: bool,
-    skip_counters: bool,
-    keep_acls: bool,
-    restore_acls: bool,
-    excluded: tuple[str, ...],
+    **chosen: Any,
 ) -> None:
     r"""Restore the znode at PATH from the history, a backup or an export.
 
     Shows the difference and asks before it writes. It fails rather than overwrite a concurrently
-    changed value. Ephemeral znodes, locks and /zookeeper are left alone, but --undo can restore a
-    lock's ACL. To undo the change that `coord history` lists as revision N, revert to N-1. A
-    recursive delete can take many revisions and deletes PATH last. To undo it, run the command that
-    `coord delete --recursive` printed, or that `coord revert` suggests.
+    changed value, and keeps an ACL that is stricter than the source's. Ephemeral znodes, locks and
+    /zookeeper are left alone, but --undo can restore a lock's ACL. To undo the change that `coord
+    history` lists as revision N, revert to N-1. A recursive delete can take many revisions and
+    deletes PATH last. To undo it, run the command that `coord delete --recursive` printed, or that
+    `coord revert` suggests.
 
     \b
     Examples:
@@ -107,14 +107,15 @@ def revert_command(
       coord revert /app --from backups/ --to '1d ago' -r --only-missing
       coord revert /prod/app --from staging.export --from-path /app -r --keep-acls
     """
-    options = Options(
-        only_missing, keep_acls, restore_acls, skip_counters, dry_run, excluded, delete
-    )
-    scope = scope_of(target, path, replace(options, hide_values=hide_values), recursive=recursive)
-    if delete and not file:
+    options = Options(**chosen)
+    scope = scope_of(target, path, options, recursive=recursive)
+    if options.delete and not file:
         raise click.UsageError("--delete needs --from")
-    source = _read_source(scope, moment, spans, file, from_path)
-    run(scope, source, yes=yes, with_values=not hide_values)
+    if options.show_values and options.hide_values:
+        raise click.UsageError("--show-values cannot be combined with --hide-values")
+    with_values = options.show_values or not (yes or options.hide_values)
+    source = _read_source(scope, moment, spans, file, from_path, with_values)
+    run(scope, source, yes=yes, with_values=with_values)
 
 
 def _read_source(
@@ -123,6 +124,7 @@ def _read_source(
     spans: list[Span] | None,
     file: Path | None,
     from_path: str | None,
+    with_values: bool,
 ) -> Source:
     if from_path and not file:
         raise click.UsageError("--from-path needs --from")
@@ -141,4 +143,4 @@ def _read_source(
         raise click.UsageError(f"{file} is not a regular file; save the backup to a file first")
     elif moment:
         raise click.UsageError("--to chooses a backup from a directory, but --from names a file")
-    return sources.from_file(scope, file, moment, from_path)
+    return sources.from_file(scope, file, moment, from_path, is_secret=not with_values)

@@ -33,7 +33,6 @@ from coord.revert.readable import FILE_MIB_MAX
     help=f"Change nothing. Exit with {exits.DIFFERS} if the tree differs from the file.",
 )
 @click.option("--delete", is_flag=True, help="Delete the znodes that the file lacks.")
-@click.option("--allow-open", is_flag=True, help="Load even if that makes a znode more open.")
 @click.option("--allow-lockout", is_flag=True, help="Load even if an ACL locks you out.")
 @click.option(
     "--show-values",

@@ -20,6 +20,9 @@ from_path_option: Final = click.option(
     type=PathType(exact=True),
     help="The full path of the znode in the file, if it is not PATH.",
 )
+show_values_option: Final = click.option(
+    "--show-values", is_flag=True, help="Print values and password hashes even with --yes."
+)
 _RESTORE_ACLS: Final = click.option(
     "--restore-acls",
     is_flag=True,
@@ -34,6 +37,11 @@ _SHARED: Final = (
         " parent's.",
     ),
     _RESTORE_ACLS,
+    click.option(
+        "--allow-open",
+        is_flag=True,
+        help="Write the source's ACLs even if that makes a znode more open.",
+    ),
     click.option(
         "--exclude",
         "excluded",

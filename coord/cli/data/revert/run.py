@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import groupby
@@ -18,7 +18,6 @@ from coord.cli.data.revert.sources import Options, Scope, Source
 from coord.cli.data.revert.undo import command_line
 from coord.model import errors
 from coord.model.acl import DIGEST_ALGORITHMS, Identity
-from coord.model.paths import parent_of
 from coord.model.steps import to_end
 from coord.revert import lockout
 from coord.revert.exclusions import unmatched_warning
@@ -26,7 +25,7 @@ from coord.revert.exposure import describe, listed
 from coord.revert.past import State
 from coord.revert.plan import Item, Plan, plan_revert
 from coord.revert.revisions import format_spans, spans_of
-from coord.revert.surroundings import read_acl, read_surroundings
+from coord.revert.surroundings import read_acl, read_last_acls, read_surroundings
 from coord.revert.writes import (
     MANY_COUNTER_STEPS,
     is_atomic,
@@ -44,13 +43,12 @@ if TYPE_CHECKING:
     from coord_client import Client
 
 _CHOICES: Final = {
-    ("keep_acls", True): "to keep the present ACLs, and give new znodes their parent's",
-    ("keep_acls", False): "to write the source's ACLs too",
+    ("keep_acls", False): "to give each znode the stricter ACL",
     ("restore_acls", True): "to restore the ACL too",
 }
 
 
-def run(scope: Scope, source: Source, *, yes: bool, with_values: bool = True) -> None:
+def run(scope: Scope, source: Source, *, yes: bool, with_values: bool) -> None:
     options, path, title = scope.options, scope.path, source.title
     plan = _plan(scope, source)
     job = _Revert(scope, source, plan, with_values)
@@ -91,12 +89,15 @@ def run(scope: Scope, source: Source, *, yes: bool, with_values: bool = True) ->
             "differing": plan.differing,
             "jobs": plan.jobs,
             "exposures": [show.exposure_fields(it, scope.name) for it in plan.exposures],
+            "kept_acls": list(map(scope.name, plan.kept_acls)),
             "unknown_counters": list(map(scope.name, plan.unknown_counters)),
             "locked_out": list(map(scope.name, plan.locked_out)),
             "unmatched_exclusions": list(map(scope.name, plan.unmatched)),
             "undo": undo,
         })  # fmt: skip
     elif is_applied:
+        if plan.kept_acls:
+            output.echo(f"kept the stricter ACL of {_listed(scope, plan.kept_acls)}")
         output.echo(f"{done} {what}; to undo this, run:")
         output.echo(f"  {undo}")
     if options.check and differs:
@@ -160,7 +161,10 @@ def _plan(scope: Scope, source: Source) -> Plan:
             only_missing=options.only_missing,
             keep_acls=options.keep_acls,
             restore_acls=options.restore_acls,
+            # A load never writes another ACL than its file states. ``_refusals`` stops it instead.
+            allow_open=options.allow_open or source.is_load,
             excluded=scope.excluded,
+            spell=lambda name: f"--{name.replace('_', '-')}",
         )
         return to_end(steps)
 
@@ -220,6 +224,11 @@ class _Revert:
             yield f"znodes below {path} have also changed; --recursive includes them"
         for it in plan.unmatched:
             yield unmatched_warning(self.scope.name(it))
+        if plan.kept_acls:
+            yield (
+                f"note: the source would open {_listed(self.scope, plan.kept_acls)}, so the"
+                " stricter ACL is kept; --allow-open writes the source's"
+            )
         if plan.locked_out:
             yield (
                 "warning: you will lack read (r) or admin (a) on"
@@ -276,8 +285,6 @@ class _Revert:
                 is_late = not will_ask and name == "keep_acls"
                 yield f"{_CHOICES[name, value]}, {'undo this and ' * is_late}run:"
                 yield f"  {self.source.command(safer)}"
-            elif any(it.is_warning for it in found):
-                yield "to avoid this, restrict those znodes in the source, or --exclude them"
 
     def apply(self) -> None:
         """Write the plan. A CoordError after an acknowledged write becomes ResultUnknownError."""
@@ -324,19 +331,20 @@ class _Revert:
         for action, path, znode, *_ in self.plan.items:
             if action != "skip" and _version(later.get(path, znode.now)) != _version(znode.now):
                 raise errors.CompareError(self.scope.name(path))
-        await self._check_parents(client)
+        await self._check_guards(client, later)
 
-    async def _check_parents(self, client: Client) -> None:
-        """Raise CompareError if a new znode inherits a readable ACL that changed since planning."""
-        past = self.source.past
-        created = {it.path for it in self.plan.items if it.action == "create"}
-        heirs = created if self.scope.options.keep_acls else created & past.inheriting
-        for parent in set(map(parent_of, heirs)) - created:
+    async def _check_guards(self, client: Client, changed: Collection[str]) -> None:
+        """Raise CompareError if an ACL that decided a new znode's has changed since planning."""
+        past, ask = self.source.past, partial(self.scope.ask, client)
+        last_acls = await read_last_acls(ask, past, changed)
+        for action, path, *_ in self.plan.items:
+            # A delete that has left the history in the meantime is no change.
+            if action == "create" and last_acls.get(path) not in (None, past.last_acls.get(path)):
+                raise errors.CompareError(self.scope.name(path))
+        for parent in self.plan.guarding_parents:
             znode = past.around.get(parent) or past.znodes.get(parent)
-            if znode and znode.now and znode.now.acl:
-                now = await read_acl(partial(self.scope.ask, client), parent)
-                if now.acl != znode.now.acl:
-                    raise errors.CompareError(self.scope.name(parent))
+            if znode and znode.now and (await read_acl(ask, parent)).acl != znode.now.acl:
+                raise errors.CompareError(self.scope.name(parent))
 
     def undo(self) -> str | None:
         """The command that undoes the acknowledged writes, and no other client's."""
@@ -345,7 +353,11 @@ class _Revert:
         top, recursive = self.plan.undo_scope(self.scope.root, recursive=self.scope.recursive)
         words = [self.scope.name(top), "--undo", format_spans(spans_of(self.written))]
         excluded = tuple(map(self.scope.name, self.plan.undo_excluded))
-        words += Options(excluded=excluded, hide_values=not self.with_values).words()
+        options = self.scope.options
+        hides = options.hide_values or (self.source.is_load and not self.with_values)
+        words += Options(
+            excluded=excluded, allow_open=options.allow_open, hide_values=hides
+        ).words()
         return command_line(self.scope.target.hosts, words, recursive=recursive)
 
     def _choices(self, again: str, *, is_definite: bool) -> str:

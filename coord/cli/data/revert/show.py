@@ -110,7 +110,7 @@ def _fields(state: State | None, with_values: bool) -> dict[str, Any] | None:
 
 def _details(item: Item, with_values: bool) -> Iterator[str]:
     then, now = item.znode.then, item.znode.now
-    if item.action == "skip":
+    if item.action == "skip" and not item.keeps_acl:
         return
     if then and now:
         if _type(now) != _type(then) and item.action == "replace":
@@ -119,6 +119,8 @@ def _details(item: Item, with_values: bool) -> Iterator[str]:
             yield f"value: {now.stat.data_length:,} -> {_size(then)}"
         if item.znode.acl_changed:
             yield "ACL"
+        elif item.keeps_acl:
+            yield f"ACL {acl_text(now.acl)}"
     elif state := then or now:
         text = with_values and _text(state.data)
         yield f'{_size(state)}: "{output.shown(state.data, 40)}"' if text else _size(state)

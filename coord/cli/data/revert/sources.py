@@ -203,13 +203,15 @@ def _within_history(
         raise CompactedError(f"{error}. To restore from a backup, run: {command}") from error
 
 
-def from_file(scope: Scope, file: Path, moment: Moment | None, saved_path: str | None) -> Source:
+def from_file(
+    scope: Scope, file: Path, moment: Moment | None, saved_path: str | None, *, is_secret: bool
+) -> Source:
     """Read a backup or export. With a ``moment``, ``file`` is a directory of backups."""
     cluster = context.call(scope.target, lambda client: client.admin.status())["cluster"]
     if moment is not None:
         file = choose_backup(file, moment, cluster, scope.progress)
     if is_readable_export(file):
-        export = read_readable_export(file, is_secret=scope.options.hide_values)
+        export = read_readable_export(file, is_secret=is_secret)
         return from_export(scope, export, str(file), saved_path)
     if scope.options.delete and is_export(file):
         raise click.UsageError(

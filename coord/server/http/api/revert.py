@@ -114,6 +114,12 @@ _FLAGS: Final = {
         "Restore the ACL of an existing znode, or of the path's parent, that would stay more open"
         " than in the target state",
     ),
+    "allow_open": with_text(
+        FLAG,
+        "Write the target state's ACLs even if that opens a znode. By default, a znode gets the"
+        " stricter of that ACL and its present one, or its last one, or else its parent's. The"
+        " status is 400 if neither is stricter, or if opening is the only change",
+    ),
 }
 
 
@@ -137,6 +143,7 @@ class _Wanted(NamedTuple):
     only_missing: bool
     keep_acls: bool
     restore_acls: bool
+    allow_open: bool
     source: str
     revisions: str
     deleted_until: int
@@ -224,6 +231,7 @@ async def _plan(call: Call, caller: Caller, wanted: _Wanted) -> tuple[Past, Plan
         only_missing=wanted.only_missing,
         keep_acls=wanted.keep_acls,
         restore_acls=wanted.restore_acls,
+        allow_open=wanted.allow_open,
         excluded=excluded,
     )
     plan = await call.run(steps)
@@ -297,7 +305,8 @@ def _fingerprint(wanted: _Wanted, plan: Plan) -> Steps[str]:
     """Identifies the writes and the state that they replace.
     Skipped znodes do not count, because ephemeral ones come and go."""
     digest = sha256(repr(wanted).encode())
-    for action, path, znode, *_ in plan.items:
+    for item in plan.items:
+        action, path, znode, *_ = item
         if action != "skip":
             now = znode.now and znode.now.stat
             digest.update(repr((action, path, now and (now.mzxid, now.aversion))).encode())
@@ -308,7 +317,8 @@ def _fingerprint(wanted: _Wanted, plan: Plan) -> Steps[str]:
             if wanted.file and (then := znode.then):
                 digest.update(repr((then.acl, then.mode, then.ttl_ms)).encode())
                 digest.update(sha256(then.data or b"").digest())
-            if wanted.keep_acls and znode.then:  # An inherited ACL can change after the preview.
+            # A parent's ACL and a deleted znode's last one can change after the preview.
+            if (wanted.keep_acls or item.keeps_acl) and znode.then:
                 digest.update(repr(znode.then.acl).encode())
         yield
     warnings = [(it.kind, it.count, it.granted) for it in plan.exposures if it.is_warning]
@@ -384,6 +394,7 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
         "not_exported": await call.run(loading.count_not_exported(plan)),
         "jobs": plan.jobs,
         "exposures": [_exposure_fields(it) for it in plan.exposures],
+        "kept_acls": _some(plan.kept_acls),
         "unknown_counters": _some(plan.unknown_counters),
         "locked_out": _some(plan.locked_out),
         "unmatched_exclusions": _some(plan.unmatched),
@@ -550,7 +561,8 @@ async def _apply(call: Call, wanted: _Wanted, previewed: str, read_at: int) -> w
                 changed = await _changed(call, caller, wanted, plan, read_at)
                 return _conflict(writes.reason_of(error), changed)
             raise
-    return answer({"path": wanted.path, "counts": plan.totals(), **done})
+    kept = _some(plan.kept_acls)
+    return answer({"path": wanted.path, "counts": plan.totals(), "kept_acls": kept, **done})
 
 
 async def _changed(
@@ -602,7 +614,8 @@ def _conflict(reason: str, changed: list[str]) -> web.Response:
 def _undo_fields(wanted: _Wanted, plan: Plan, before: int) -> dict[str, Any]:
     top, recursive = plan.undo_scope(wanted.path, recursive=wanted.recursive)
     exclude = {"exclude": plan.undo_excluded[:EXCLUDED_MAX]} if plan.undo_excluded else {}
-    return {"path": top, "revision": before, "recursive": recursive, **exclude}
+    allow_open = {"allow_open": True} if wanted.allow_open else {}
+    return {"path": top, "revision": before, "recursive": recursive, **exclude, **allow_open}
 
 
 def _validated(write: rq.Write) -> Any:
@@ -633,8 +646,8 @@ _WANTED: Final = {
     ),
     "source": with_text(
         PATH,
-        "Copy the values, ACLs and types of this path. Missing parents are created empty, with an"
-        " open ACL",
+        "Copy the values, ACLs and types of this path. Missing parents are created empty, with"
+        " their parent's ACL",
     ),
     "deleted_until": with_text(
         REVISION,
@@ -655,19 +668,21 @@ _READ_AT: Final = with_text(
 )
 _UNDO: Final = obj(
     {"path": PATH, "revision": REVISION, "revisions": TEXT, "recursive": FLAG},
-    {"exclude": array(PATH)},
+    {"exclude": array(PATH), "allow_open": FLAG},
 )
 _SOME: Final = obj({"count": COUNT, "paths": array(PATH)})
+_KEPT: Final = with_text(_SOME, "Znodes that keep a stricter ACL than the target state's")
 _EARLIER: Final = obj({"before": REVISION, "wall_ms": MILLISECONDS, "count": or_null(COUNT)})
 _COUNTS: Final = obj({}, dict.fromkeys(_ACTIONS, COUNT))
 _STATE: Final = or_null(obj({"bytes": COUNT, "acl": ACL, "mode": MODE, "ttl_ms": COUNT}, VALUE))
 _EXPOSURE: Final = obj({
     "kind": with_text(
         one_of(*KINDS),
-        "`opened` znodes get a more open ACL. `below_protected` ones are created more open than"
-        " their parent, and `as_before` ones were already so. `stays_open` ones stay more open"
-        " than in the target state, and `open_parent` ones also get children back. `public_value`"
-        " ones reveal a protected value because of `keep_acls`",
+        "`opened` znodes get a more open ACL. `reopened` ones are created more open than they last"
+        " were, and `below_protected` ones more open than their parent. `as_before` ones were"
+        " already so. `stays_open` ones stay more open than in the target state, and `open_parent`"
+        " ones also get children back. `public_value` ones reveal a protected value because of"
+        " `keep_acls`",
     ),
     "warning": with_text(FLAG, "If true, show `message` before you apply the plan"),
     "message": TEXT,
@@ -717,6 +732,7 @@ _PREVIEW: Final = obj({
         array(_EXPOSURE),
         "What ends up more open than it was, or than its parent",
     ),
+    "kept_acls": _KEPT,
     "unknown_counters": with_text(_SOME, "Znodes that may issue a sequence number again"),
     "locked_out": with_text(_SOME, "Znodes whose new ACL locks you out"),
     "unmatched_exclusions": _SOME,
@@ -728,6 +744,7 @@ _APPLIED: Final = obj({
     "counts": _COUNTS,
     "operations": COUNT,
     "applied": COUNT,
+    "kept_acls": _KEPT,
     "undo": or_null(_UNDO),
 })  # fmt: skip
 _LOAD: Final = {

@@ -11,7 +11,7 @@ export function askCopy(source) {
   let path = null;
   const { dialog } = openDialog({
     title: `Copy ${namedText(source)}`,
-    body: field("New path", input, "The znode and its descendants are copied with their values, ACLs and types."),
+    body: field("New path", input, "The znode and its descendants are copied with their values, ACLs and types. A stricter ACL at the new path is kept."),
     action: "Preview",
     submit: () => {
       path = checked(input.value, source);

@@ -22,7 +22,15 @@ const RESTORING = { action: "Restore", done: "Restored", past: "restored", input
 const COPYING = { action: "Copy", done: "Copied to", past: "copied", input: "subtree" };
 const LOADING = { action: "Load", done: "Loaded", past: "loaded", input: "file" };
 /** Mutually exclusive options. */
-const OPPOSITES = { keep_acls: "restore_acls", restore_acls: "keep_acls", delete: "only_missing", only_missing: "delete" };
+const OPPOSITES = {
+  keep_acls: ["restore_acls", "allow_open"],
+  restore_acls: ["keep_acls"],
+  allow_open: ["keep_acls"],
+  delete: ["only_missing"],
+  only_missing: ["delete"],
+};
+const ALLOW_OPEN = "Write the source's ACLs, even if that opens znodes";
+const KEEP_ACLS = "Keep the current ACLs; new znodes get their parent's";
 /** Finds the znode in the server's refusal to read or write it. */
 const BLOCKING = /^(\/.*) has changed, and an ACL|^the ACL of (\/.*) does not allow|^cannot \w+ (?:the ACL of )?(\/.*): /;
 
@@ -68,7 +76,8 @@ class RestoreDialog {
       only_missing: this.option("Only create missing znodes; leave existing ones as they are", "only_missing"),
       delete: this.option("Delete the znodes that the file lacks", "delete"),
       recursive: this.option("Include descendants", "recursive"),
-      keep_acls: this.option("Keep the current ACLs; new znodes get their parent's", "keep_acls"),
+      keep_acls: this.option(KEEP_ACLS, "keep_acls"),
+      allow_open: this.option(ALLOW_OPEN, "allow_open"),
       restore_acls: this.option("Restore the ACLs that have become more open", "restore_acls"),
       skip_counters: this.option("Do not advance sequence counters; sequential names can repeat", "skip_counters"),
     };
@@ -136,7 +145,7 @@ class RestoreDialog {
   choose(flags) {
     for (const [name, isSet] of Object.entries(flags)) {
       this.wanted[name] = isSet;
-      if (isSet && this.wanted[OPPOSITES[name]]) this.wanted[OPPOSITES[name]] = false;
+      for (const other of (isSet && OPPOSITES[name]) || []) this.wanted[other] &&= false;
       this.options[name].hidden = false;
     }
     for (const [name, label] of Object.entries(this.options)) label.control.checked = Boolean(this.wanted[name]);
@@ -185,10 +194,10 @@ class RestoreDialog {
     this.setReady(plan.operations > 0);
     if (plan.slow_counters) this.options.skip_counters.hidden = false;
     if (plan.descendants_changed) this.options.recursive.hidden = false;
-    const exposes = plan.exposures.some(({ warning }) => warning);
-    this.button.textContent = this.words.action + (exposes || plan.locked_out.count ? " anyway" : "");
+    if (plan.kept_acls.count) this.options.allow_open.hidden = false;
+    this.button.textContent = this.words.action + (plan.locked_out.count ? " anyway" : "");
     const exposures = plan.exposures.map((exposure) => this.exposure(exposure));
-    this.draw(summary(plan, { ...wanted, file: this.file }), exposures, this.warnings(plan), changeList(plan));
+    this.draw(summary(plan, { ...wanted, file: this.file }), keptAcls(plan), exposures, this.warnings(plan), changeList(plan));
     untilUnreadable(() => this.quoted(plan), visit).then(() => this.preview());
   }
 
@@ -208,11 +217,13 @@ class RestoreDialog {
     if (problem.more?.cause === "sequence_counters") this.options.skip_counters.hidden = false;
     const blocking = BLOCKING.exec(problem.message)?.slice(1).find(Boolean);
     const said = problem.message;
+    const choices = said.split(". Choose: ")[1] ?? "";
+    for (const name of ["allow_open", "keep_acls"]) if (choices.includes(name)) this.options[name].hidden = false;
     problem.message = this.inOwnWords(said);
     // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
     const isMistake = this.file && problem.status === 400 && problem.message === said && !this.wanted.exclude.length;
     if (isMistake) addSentence(problem, "Correct the file, close this dialog, and load it again.");
-    const box = problemBox(problem, isMistake ? null : () => this.preview());
+    const box = problemBox(problem, isMistake || choices ? null : () => this.preview());
     const leaveOut = blocking && this.leaveOutButton([blocking]);
     if (leaveOut) box.append(leaveOut);
     this.draw(box);
@@ -222,16 +233,17 @@ class RestoreDialog {
   inOwnWords(message) {
     return message
       .replace(/(, or|\. To load all of it at .*,) give from_path .*/, "")
+      .replace(/\. Choose: allow_open .*/, ". Choose below how to treat the ACLs")
       .replace("set skip_counters", 'select "Do not advance sequence counters"')
       .replace(/^exclude (?=\/)/, "The path to leave out ")
       .replace(". Keeping the present ACLs avoids this", (advice) => (this.options.keep_acls.hidden ? "" : advice));
   }
 
-  /** Shows a message about an ACL that would be too open, with a button for the safer option. */
+  /** Shows a message about an ACL that would be too open, with a button if restoring it helps. */
   exposure({ warning, message, protect }) {
     const text = `${namedText(message)}.`;
-    const label = protect?.restore_acls ? "Restore the ACL" : protect?.keep_acls ? "Keep it protected" : "Use the source's ACLs";
-    const button = protect && h("button.small", { type: "button", onclick: () => this.choose(protect) }, label);
+    const onclick = () => this.choose(protect);
+    const button = protect?.restore_acls && h("button.small", { type: "button", onclick }, "Restore the ACL");
     return warning
       ? h("div.problem.is-doubt", {}, icon("warning"), h("p", {}, text), button)
       : h("p.muted.wrap", {}, text, " ", button);
@@ -287,9 +299,9 @@ class RestoreDialog {
     const body = this.shown;
     this.shown = null;
     this.visit.cancel("preview");
-    let undo;
+    let undo, kept_acls;
     try {
-      ({ undo } = await this.send(body));
+      ({ undo, kept_acls } = await this.send(body));
     } catch (problem) {
       const previewed = this.preview();
       // A server that has not answered may not answer the preview either. A preview never settles
@@ -299,7 +311,8 @@ class RestoreDialog {
       throw this.explained(problem);
     }
     this.isRestored = true;
-    toast(`${this.words.done} ${namedText(this.path)}.`, undo && undoButton(undo));
+    const kept = kept_acls.count ? ` Kept the stricter ACL of ${listed(kept_acls)}.` : "";
+    toast(`${this.words.done} ${namedText(this.path)}.${kept}`, undo && undoButton(undo));
   }
 
   explained(problem) {
@@ -326,6 +339,11 @@ class RestoreDialog {
 /** Names the first `paths` of `count` znodes. */
 export function listed({ count: number, paths }) {
   return paths.map(namedPath).join(", ") + (number > paths.length ? ` and ${count(number - paths.length)} more` : "");
+}
+
+function keptAcls({ kept_acls }) {
+  if (!kept_acls.count) return null;
+  return h("p.wrap", {}, `The source would open ${listed(kept_acls)}, so the stricter ACL is kept.`);
 }
 
 function existing(path, { only_missing }) {
