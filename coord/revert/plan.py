@@ -160,7 +160,7 @@ def plan_revert(
         if item.action == "create" and (inherits or guarding[path].origin != "last"):
             plan.guarding_parents.add(parent_of(path))
         _check_writable(item, inherits=path in plan.inheriting)
-        _check_permitted(item, items.get(parent_of(path)))
+        _check_permitted(item, items.get(parent_of(path)), spell)
         plan.items.append(item)
         plan.jobs += item.action == "create" and _is_job(path)
         plan.differing += item.reason in (Reason.DIFFERS, Reason.ONLY_ACL)
@@ -447,20 +447,21 @@ def _handle_emptied(past: Past, root: str, items: dict[str, Item]) -> Steps[dict
     return expiring
 
 
-def _check_permitted(item: Item, parent: Item | None) -> None:
+def _check_permitted(item: Item, parent: Item | None, spell: Callable[[str], str]) -> None:
     """Refuse what an ACL is certain to deny, so that a large revert does not stop halfway."""
     then, now = item.znode.then, item.znode.now
     if item.action == "change" and then and now:
         needed = ADMIN * item.znode.acl_changed | WRITE * value_changed(then, now)
-        held = now.granted | (then.granted & WRITE)
+        held, is_kept = now.granted | (then.granted & WRITE), item.keeps_acl
     elif parent and parent.action != "skip" and parent.znode.acl_changed:
         return
     else:
         needed = CREATE * (item.action in _CREATING) | DELETE * (item.action in _DELETING)
-        held = item.znode.parent_perms
+        held, is_kept = item.znode.parent_perms, bool(parent and parent.keeps_acl)
     for permission, name in _PERMISSIONS.items():
         if permission & needed & ~held:
-            raise NoAuthError(f"cannot {item.action} {item.path}: no {name}")
+            advice = f". The stricter ACL is kept; {spell('allow_open')} writes the source's"
+            raise NoAuthError(f"cannot {item.action} {item.path}: no {name}{advice * is_kept}")
 
 
 def _check_writable(item: Item, *, inherits: bool) -> None:

@@ -1,4 +1,4 @@
-"""A revert plan reports ACLs that become more open, and exposes nothing while it is applied."""
+"""A revert plan opens nothing unless it is asked to, even while it is applied."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, READ_ONLY, WRITE, Acl
+from coord.model.authorization import acl_allows
+from coord.model.errors import BadArgumentsError
 from coord.model.exposure import newly_granted
 from coord.model.paths import parent_of
 from coord.model.steps import to_end
@@ -21,26 +23,49 @@ pytestmark = pytest.mark.slow
 ANN, BOB, EVE = (Acl(ALL, "sasl", it) for it in ("ann", "bob", "eve"))
 """The caller is ann."""
 WRITABLE = [OPEN, (ANN,), (ANN, BOB), (ANN, EVE), (ANN, *READ_ONLY)]
-FLAGS = [{}, {"keep_acls": True}, {"only_missing": True, "restore_acls": True}]
+FLAGS = [
+    {"allow_open": True},
+    {"keep_acls": True},
+    {"only_missing": True, "restore_acls": True, "allow_open": True},
+]
+IDENTITIES = [(), *((("sasl", it),) for it in ("bob", "eve"))]
+"""Everyone but the caller, who holds ADMIN."""
+NESTED = [(ANN,), (ANN, *READ_ONLY), OPEN]
+"""Each of these is stricter than the next."""
+PATHS = ["/app", *(f"/app/{one}{two}" for one in "ab" for two in ("", "/a", "/b"))]
 
 
 @st.composite
-def trees(draw, label, path="/app"):
+def trees(draw, label, path="/app", acls=None):
     names = sorted(draw(st.sets(st.sampled_from("ab")))) if path.count("/") < 3 else ()
     # Without children to create, an ACL can also shut the caller out.
-    acl = draw(st.sampled_from(WRITABLE + [(BOB,)] * (label == b"new" and not names)))
+    acl = draw(st.sampled_from(acls or WRITABLE + [(BOB,)] * (label == b"new" and not names)))
     data = draw(st.sampled_from([b"", label]))
     stat = EMPTY.stat._replace(num_children=len(names))
     tree = {path: EMPTY._replace(data=data, acl=acl, stat=stat)}
     for name in names:
-        tree |= draw(trees(label, f"{path}/{name}"))
+        tree |= draw(trees(label, f"{path}/{name}", acls))
     return tree
 
 
-def planned(saved, now, **flags):
-    past = to_end(compare(Saved("/app", saved), "/app", {"/": EMPTY, **now}))
+def planned(saved, now, last=(), revision=0, **flags):
+    past = to_end(compare(Saved("/app", saved), "/app", {"/": EMPTY, **now}, revision=revision))
     past.caller = (ANN,)
+    past.last_acls = {path: acl for path, acl in dict(last).items() if path not in now}
     return to_end(plan_revert(past, "/app", recursive=True, counters=False, **flags))
+
+
+def last_acls(acls):
+    return st.dictionaries(st.sampled_from(PATHS), st.sampled_from(acls))
+
+
+def rights(acl):
+    permissions = (READ, WRITE, CREATE, DELETE, ADMIN)
+    return {(who, it) for who in IDENTITIES for it in permissions if acl_allows("/", acl, it, who)}
+
+
+def guard_of(path, now, last):
+    return now[path].acl if path in now else last.get(path) or guard_of(parent_of(path), now, last)
 
 
 def states(now, plan):
@@ -71,6 +96,71 @@ def guards(tree):
     return values | {path: tree[parent_of(path)][1] for path in tree if path != "/app"}
 
 
+@settings(max_examples=500)
+@given(st.data(), st.sampled_from([WRITABLE, NESTED]), st.booleans(), st.booleans())
+def test_no_default_plan_gives_anyone_a_permission_on_a_value_that_they_lacked(
+    data, acls, only_missing, is_backup
+):
+    """This holds after every operation. A backup can bring back a znode that was more open than
+    its parent, so its deletes are all in the history here."""
+    saved, now = data.draw(trees(b"new", acls=acls)), data.draw(trees(b"old", acls=acls))
+    last = data.draw(last_acls(acls))
+    if is_backup:
+        last = {it: data.draw(st.sampled_from(acls)) for it in saved}
+    try:
+        plan = planned(saved, now, last, revision=int(is_backup), only_missing=only_missing)
+    except BadArgumentsError as refusal:
+        assert "allow_open" in str(refusal)  # noqa: PT017
+        return
+    for tree in states(now, plan):
+        for path, (value, acl) in tree.items():
+            assert rights(acl) <= rights(guard_of(path, now, last))
+            if path not in now or value != now[path].data:
+                assert rights(acl) <= rights(saved[path].acl)
+
+
+@given(trees(b"new", acls=NESTED), trees(b"old", acls=NESTED), last_acls(NESTED))
+def test_a_default_plan_restores_every_value_with_the_stricter_acl(saved, now, last):
+    saved["/app"] = saved["/app"]._replace(data=b"changed")
+    plan = planned(saved, now, last)
+    *_, result = states(now, plan)
+    assert result == {
+        path: (it.data, min(it.acl, guard_of(path, now, last), key=NESTED.index))
+        for path, it in saved.items()
+    }
+    assert plan.kept_acls == sorted(it for it in saved if result[it][1] != saved[it].acl)
+    assert not plan.exposures
+
+
+@pytest.mark.parametrize(
+    ("revision", "parent_then", "expected"),
+    [(1, (ANN,), OPEN), (1, OPEN, (ANN,)), (0, (ANN,), (ANN,))],
+)
+def test_a_forgotten_public_znode_stays_public_only_from_a_backup_with_its_parents_acl(
+    revision, parent_then, expected
+):
+    now = {"/app": EMPTY._replace(acl=(ANN,))}
+    saved = {"/app": EMPTY._replace(acl=parent_then), "/app/a": EMPTY}
+    *_, result = states(now, planned(saved, now, revision=revision))
+    assert result["/app/a"] == (b"", expected)
+
+
+@pytest.mark.parametrize(
+    ("source", "last", "reason"),
+    [
+        ((ANN, BOB), (ANN, EVE), "each grant what the other denies"),
+        (OPEN, (), "may not read the ACL"),
+        (OPEN, (Acl(ALL, "digest", "bob:x"),), "cannot write the ACL"),
+        ((Acl(ALL, "digest", "bob:former"),), (Acl(ALL, "digest", "bob:x"),), "masked"),
+    ],
+)
+def test_a_doubtful_last_acl_is_refused_without_offering_the_open_parents(source, last, reason):
+    saved = {"/app": EMPTY, "/app/a": EMPTY._replace(acl=source)}
+    with pytest.raises(BadArgumentsError, match=reason) as refusal:
+        planned(saved, {"/app": EMPTY}, {"/app/a": last})
+    assert "keep_acls" not in str(refusal.value)
+
+
 @settings(max_examples=300)
 @given(trees(b"new"), trees(b"old"), st.sampled_from(FLAGS))
 def test_no_intermediate_state_grants_more_access_than_the_first_and_last(saved, now, flags):
@@ -85,28 +175,14 @@ def test_no_intermediate_state_grants_more_access_than_the_first_and_last(saved,
 
 
 @given(trees(b"new"), trees(b"old"))
-def test_a_plan_restores_the_saved_tree_and_reports_every_acl_that_becomes_more_open(saved, now):
-    plan = planned(saved, now)
+def test_allow_open_restores_the_saved_tree_and_reports_every_acl_that_opens(saved, now):
+    plan = planned(saved, now, allow_open=True)
     *_, last = states(now, plan)
     assert last == {path: (it.data, it.acl) for path, it in saved.items()}
     counts = {it.kind: it.count for it in plan.exposures}
-    opened = [it for it in saved if it in now and newly_granted(saved[it].acl, now[it].acl)]
-    new = [it for it in saved if it not in now]
-    below = [it for it in new if newly_granted(saved[it].acl, saved[parent_of(it)].acl)]
-    assert counts.get("opened", 0) == len(opened)
-    assert counts.get("below_protected", 0) + counts.get("as_before", 0) >= len(below)
-    assert bool(counts) == bool(opened or below)
-
-
-def test_a_new_child_is_reported_if_it_admits_a_user_that_its_parent_drops():
-    """The child is no more open than its parent's current ACL, but exceeds the restored one."""
-    parent = EMPTY._replace(acl=(ANN, EVE), stat=EMPTY.stat._replace(num_children=1))
-    shared = EMPTY._replace(acl=(ANN, BOB))
-
-    plan = planned({"/app": parent, "/app/b": shared}, {"/app": shared})
-
-    found = [(it.kind, it.paths, it.granted) for it in plan.exposures]
-    assert found == [("opened", ["/app"], [EVE]), ("as_before", ["/app/b"], [BOB])]
+    opened = [it for it in saved if newly_granted(saved[it].acl, guard_of(it, now, {}))]
+    assert counts.get("opened", 0) == len([it for it in opened if it in now])
+    assert bool(counts) == bool(opened)
 
 
 def test_a_restored_ancestor_is_reported_without_its_child_that_exposes_nothing():
@@ -116,7 +192,7 @@ def test_a_restored_ancestor_is_reported_without_its_child_that_exposes_nothing(
     past = to_end(compare(saved, "/a/b/app", {"/": EMPTY, "/a": EMPTY._replace(acl=(ANN,))}))
     past.caller = (ANN,)
 
-    plan = to_end(plan_revert(past, "/a/b/app", recursive=True, counters=False))
+    plan = to_end(plan_revert(past, "/a/b/app", recursive=True, counters=False, allow_open=True))
 
     assert [(it.kind, it.paths) for it in plan.exposures] == [("below_protected", ["/a/b"])]
 
@@ -131,5 +207,8 @@ def test_keeping_acls_copies_only_the_values(saved, now):
 
 @given(trees(b"new"), trees(b"old"))
 def test_keeping_acls_is_offered_only_if_it_exposes_nothing(saved, now):
-    if any(it.protect == {"keep_acls": True} for it in planned(saved, now).exposures):
-        assert not planned(saved, now, keep_acls=True).exposures
+    try:
+        planned(saved, now)
+    except BadArgumentsError as refusal:
+        is_safe = not planned(saved, now, keep_acls=True).exposures
+        assert ("keep_acls" in str(refusal)) == is_safe  # noqa: PT017

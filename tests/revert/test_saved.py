@@ -43,7 +43,9 @@ def trees(draw, path="/app"):
 def operations(saved, now, *, is_export=False, only_missing=False):
     """What is written, except for the steps of sequence counters."""
     past = to_end(compare(Saved("/app", saved, is_export), "/app", {"/": EMPTY, **now}))
-    steps = plan_revert(past, "/app", recursive=True, counters=True, only_missing=only_missing)
+    steps = plan_revert(
+        past, "/app", recursive=True, counters=True, only_missing=only_missing, allow_open=True
+    )
     writes = writes_of(to_end(steps))
     return [it for write in writes for it in write.operations if not it.path.endswith(SCRATCH)]
 

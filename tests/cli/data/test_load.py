@@ -293,7 +293,8 @@ def test_cp_keep_acls_warns_only_if_a_private_value_gains_readers(site):
     assert not site.run("cp", "/app", "/prod", "--keep-acls", "--dry-run", **ANN).stderr
     site.client.create("/app/key", b"1", acl=OWN)
     for path in ("/prod", "/prod/new"):
-        assert "--keep-acls" not in site.run("cp", "/app", path, "--dry-run", **ANN).stderr
+        refused = site.run("cp", "/app", path, "--dry-run", **ANN, code=exits.REFUSED)
+        assert "--keep-acls" not in refused.stderr
         warning = site.run("cp", "/app", path, "--keep-acls", "--dry-run", **ANN).stderr
         assert f"{path}/key" in warning
         assert "sasl:production can read" in warning

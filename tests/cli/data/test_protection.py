@@ -12,9 +12,10 @@ from coord.cli.common import exits
 from coord.cli.common.progress import Progress
 from coord.cli.data import acl_recursive
 from coord.cli.data.revert import run
-from coord.model.acl import ADMIN, ALL, OPEN, READ_ONLY, Acl
+from coord.model.acl import ADMIN, ALL, CREATE, OPEN, READ_ONLY, Acl
 from coord.model.znode import CreateMode
-from coord.revert import writes
+from coord.revert import past, writes
+from coord.revert.past import _changed as changed_of
 from coord.testing import Cluster
 from coord_client import digest_id, sync
 from tests.cli.data.revert_world import OWN, World
@@ -75,23 +76,86 @@ def test_cp_merges_or_replaces_a_subtree_and_can_be_undone(world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("target", ["/app", "/app/new", "/app/missing/new"])
-def test_a_cp_that_would_open_a_protected_target_warns_and_suggests_keep_acls(world, target):
-    world.make(app_db=b"30", staging_db=b"50", staging_more_x=b"1")
+def test_a_cp_keeps_the_target_protected_and_prints_no_values(world, target):
+    world.make(app_db=b"first", staging_db=b"second", staging_more_x=b"1")
     protect(world)
-    warned = world.run("cp", "/staging", target, **ANN, code=exits.REFUSED).stderr
-    assert "anyone can read" in warned
-    offered = next(it for it in warned.splitlines() if "--keep-acls" in it)
-    assert "warning" not in follow(world, offered).stderr
-    assert world.client.get(f"{target}/db").data == b"50"
+    printed = world.run("cp", "/staging", target, "-y", **ANN).output
+    assert "kept the stricter ACL of /app" in printed
+    assert not any(it in printed for it in ("first", "second", ANNS[0].id, "warning"))
+    assert world.client.get(f"{target}/db").data == b"second"
     assert acls(world) == {ANNS}
 
 
-def test_keeping_acls_needs_no_admin_permission(world):
+def test_a_cp_that_only_opens_is_refused_and_names_the_choices(world):
+    world.make(app_db=b"1", staging_db=b"1")
+    protect(world)
+    words = ("cp", "/staging", "/app", "-y")
+    refused = world.run(*words, **ANN, code=exits.REFUSED).stderr
+    assert all(it in refused for it in ("only change", "--allow-open", "--keep-acls"))
+    assert "nothing to copy" in world.run(*words, "--keep-acls", **ANN).stdout
+    opened = world.run(*words, "--allow-open", **ANN)
+    assert acls(world) == {OPEN}
+    follow(world, opened.stdout)
+    assert acls(world) == {ANNS}
+
+
+@pytest.mark.parametrize("source", ["history", "older server", "export"])
+def test_deleted_znodes_come_back_with_their_last_acls(world, source, tmp_path, monkeypatch):
+    words = ["--to", world.make(app_password=b"x", app_public=b"up")]
+    if source == "export":
+        words = ["--from", tmp_path / "app.json"]
+        world.run("export", "/app", "--readable", words[1])
+    elif source == "older server":
+        monkeypatch.setattr(
+            past, "_changed", lambda row: changed_of(row)._replace(has_last_acl=False)
+        )
+    protect(world, "/app", "--exclude", "/app/public")
+    before = world.tree()
+    world.client.delete("/app", recursive=True)
+    world.run("revert", "/app", "-r", *words, "-y", code=exits.REFUSED)
+    done = world.run("revert", "/app", "-r", *words, "-y", "--json", **ANN).stdout
+    assert json.loads(done.splitlines()[-1])["kept_acls"] == ["/app", "/app/password"]
+    assert world.tree() == before
+
+
+def test_a_load_refuses_to_reopen_a_deleted_secret(world, tmp_path):
+    world.make(app_password=b"x")
+    world.run("export", "/app", "--readable", tmp_path / "f")
+    protect(world, "/app/password")
+    world.client.delete("/app/password")
+    refused = world.run("load", "/app", tmp_path / "f", "-y", **ANN, code=exits.REFUSED).stderr
+    assert "more open than it was when it was deleted" in refused
+
+
+def test_a_copy_into_a_folder_with_an_unreadable_acl_needs_a_choice(world):
+    world.client.create("/app", acl=(*ANNS, BOBS[0]._replace(perms=CREATE)))
+    world.make(staging=b"1")
+    words = ("cp", "/staging", "/app/x", "-y")
+    assert "may not read the ACL" in world.run(*words, **BOB, code=exits.REFUSED).stderr
+    world.run(*words, "--keep-acls", **BOB)
+    assert len(acls(world)) == 1
+
+
+def test_a_secret_that_is_deleted_during_the_prompt_stops_the_revert(world, monkeypatch):
+    good = world.make(app_a=b"1")
+    world.client.delete("/app/a")
+
+    def meanwhile(_):
+        world.client.create("/app/a", acl=ANNS)
+        world.client.delete("/app/a")
+
+    monkeypatch.setattr(run, "confirm", meanwhile)
+    world.run("revert", "/app/a", "--to", good, **ANN, code=exits.REFUSED)
+    assert world.client.children("/app") == []
+
+
+@pytest.mark.parametrize("flags", [(), ("--keep-acls",)])
+def test_keeping_acls_needs_no_admin_permission(world, flags):
     """The caller cannot read the password hashes that the new znodes need."""
     acl = (*ANNS, BOBS[0]._replace(perms=ALL & ~ADMIN))
     world.client.create("/app", acl=acl)
     world.make(staging_a_b=b"1")
-    world.run("cp", "/staging", "/app", "--keep-acls", "-y", **BOB)
+    world.run("cp", "/staging", "/app", *flags, "-y", **BOB)
     assert world.tree() == {"/app": (b"", acl), "/app/a": (b"", acl), "/app/a/b": (b"1", acl)}
 
 
@@ -103,10 +167,11 @@ def test_keeping_acls_warns_of_a_secret_that_becomes_public(world):
     assert (found["kind"], found["paths"]) == ("public_value", ["/to/password"])
 
 
-def test_a_parent_that_is_restricted_during_the_prompt_stops_the_copy(world, monkeypatch):
+@pytest.mark.parametrize("flags", [(), ("--keep-acls",)])
+def test_a_parent_that_is_restricted_during_the_prompt_stops_the_copy(world, monkeypatch, flags):
     world.make(app=b"", staging=b"1")
     monkeypatch.setattr(run, "confirm", lambda _: world.client.set_acl("/app", OWN))
-    world.run("cp", "/staging", "/app/x", "--keep-acls", **ANN, code=exits.REFUSED)
+    world.run("cp", "/staging", "/app/x", *flags, **ANN, code=exits.REFUSED)
     assert world.client.children("/app") == []
 
 
@@ -124,29 +189,18 @@ def test_revert_warns_of_a_parent_recreated_open_and_restore_acls_protects_it(wo
     assert "warning: /app gets children back, but its ACL differs" in warned
     done = follow(world, next(it for it in warned.splitlines() if "--restore-acls" in it))
     assert world.tree() == {"/app": (b"new", ANNS), "/app/password": (b"x", ANNS)}
-    assert "warning: /app becomes more open" in follow(world, done.stdout).stderr
-    assert world.tree() == {"/app": (b"new", OPEN)}
+    assert "kept the stricter ACL of /app" in follow(world, done.stdout).stdout
+    assert world.tree() == {"/app": (b"new", ANNS)}
 
 
 @pytest.mark.parametrize("words", [("/app", "-r", "--only-missing"), ("/app/public",)])
-def test_an_open_child_is_a_warning_only_if_its_parent_was_restricted_since(world, words):
-    before = world.make(app_public=b"1")
+def test_a_public_znode_below_a_protected_parent_comes_back_public(world, words):
+    world.make(app_public=b"1")
     world.client.set_acl("/app", OWN)
-    after = world.client.sync()
+    good = world.client.sync()
     world.client.delete("/app/public")
-    notes = [world.revert(words[0], it, *words[1:], "--dry-run", **ANN) for it in (before, after)]
-    assert "warning: /app/public is created more open than its parent" in notes[0].stderr
-    assert "warning" not in notes[1].stderr
-
-
-def test_an_undo_warns_of_a_parent_that_was_restricted_since(world):
-    world.make(app_a_b=b"1")
-    world.client.delete("/app/a/b")
-    deleted = world.client.sync()
-    world.client.set_acl("/app/a", OWN)
-    warned = world.run("revert", "/app", "-r", "--undo", deleted, "--dry-run", **ANN).stderr
-    follow(world, warned.replace(" --dry-run", ""))
-    assert world.tree("/app/a/b") == {"/app/a/b": (b"1", ANNS)}
+    assert not world.revert(words[0], good, *words[1:], **ANN).stderr
+    assert world.tree() == {"/app": (b"", ANNS), "/app/public": (b"1", OPEN)}
 
 
 def test_a_concurrent_write_to_an_excluded_znode_does_not_stop_a_revert(world, monkeypatch):
@@ -256,7 +310,8 @@ def test_an_anonymous_load_never_lets_others_read_the_secret(world, tmp_path):
     world.client.create("/app", b"s3cret", acl=ANNS)
     world.run("export", "/app", "--file", tmp_path / "f", **ANN)
     world.make(to=b"old")
-    loaded = world.run("revert", "/to", "--from", tmp_path / "f", "--from-path", "/app", "-y")
+    words = ("--from", tmp_path / "f", "--from-path", "/app", "--allow-open", "-y")
+    loaded = world.run("revert", "/to", *words)
     assert world.tree("/to") == {"/to": (b"s3cret", ANNS)}
     follow(world, loaded.stdout)
     assert "s3cret" in world.run("history", "/to", "--json", **ANN).stdout
@@ -269,7 +324,7 @@ def test_an_interrupted_undo_is_finished_with_the_exact_acl(world, monkeypatch):
     world.make(app_a=b"", app_b=b"", src_x=b"", src_y=b"")
     world.client.set_acl("/app", before)
     world.client.set_acl("/src", (*ANNS, Acl(ALL, "sasl", "eve")))
-    copied = world.run("cp", "/src", "/app", "--delete", "-y", **ANN)
+    copied = world.run("cp", "/src", "/app", "--delete", "--allow-open", "-y", **ANN)
     with monkeypatch.context() as patch:
         interrupt(patch, after=1)
         follow(world, copied.stdout, **ANN, code=exits.INTERRUPTED)
@@ -281,7 +336,7 @@ def test_a_znode_with_another_type_and_acl_is_replaced_before_it_gets_children(w
     world.client.create("/src", mode=CreateMode.CONTAINER)
     world.make(src_a=b"1")
     world.client.create("/app", acl=ANNS)
-    world.run("cp", "/src", "/app", "-y", **ANN)
+    world.run("cp", "/src", "/app", "-y", "--allow-open", **ANN)
     assert world.tree() == {"/app": (b"", OPEN), "/app/a": (b"1", OPEN)}
 
 

@@ -113,12 +113,15 @@ def test_a_recursive_revert_restores_a_subtree_in_one_transaction(world):
     world.client.delete("/app/a", recursive=True)
     world.client.set_acl("/app/c", LOCAL)
     world.make(app_b=b"bad", app_new_deep=b"n", apple=b"new")
-    assert {path: it[0] for path, it in world.plan("/app", good, "-r").items()} == {
+    flags = ("-r", "--allow-open")
+    assert {path: it[0] for path, it in world.plan("/app", good, *flags).items()} == {
         **dict.fromkeys(["/app/a", "/app/a/x"], "create"),
         **dict.fromkeys(["/app/b", "/app/c"], "change"),
         **dict.fromkeys(["/app/new", "/app/new/deep"], "delete"),
     }
-    assert json.loads(world.revert("/app", good, "-r", "--json").stdout.splitlines()[-1])["atomic"]
+    assert json.loads(world.revert("/app", good, *flags, "--json").stdout.splitlines()[-1])[
+        "atomic"
+    ]
     assert world.tree() == before
     assert world.client.exists("/app/a").czxid == world.client.exists("/app/b").mzxid
     assert world.client.get("/apple").data == b"new"
@@ -262,7 +265,8 @@ def test_acls_are_restored_in_an_order_that_permits_the_writes(world):
         world.client.delete(f"/app/{name}/x")
         world.make(**{f"app_{name}": b"2"})
     world.client.set_acl("/app/open", closed)
-    world.revert("/app", good, "-r")
+    assert "--allow-open" in world.revert("/app", good, "-r", code=exits.REFUSED).stderr
+    world.revert("/app", good, "-r", "--allow-open")
     assert world.tree() == before
 
 
@@ -341,7 +345,8 @@ def test_a_missing_permission_is_found_before_the_first_write(world, lacking):
     if lacking == ADMIN:
         world.client.set_acl("/app/z", acl)
     before = world.tree()
-    assert "permission" in world.revert("/app", good, "-r", code=exits.REFUSED).stderr
+    flags = ["--allow-open"] * (lacking == ADMIN)
+    assert "permission" in world.revert("/app", good, "-r", *flags, code=exits.REFUSED).stderr
     assert world.tree() == before
 
 

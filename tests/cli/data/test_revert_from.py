@@ -107,7 +107,7 @@ def test_a_subtree_is_restored_and_the_restore_is_undone(site, kind):
     site.client.set_acl("/app/a", LOCAL)
     site.make(app_a=b"2", app_new=b"", apple=b"2")
     bad = site.tree()
-    result = site.restore(file, **ANN)
+    result = site.restore(file, "--allow-open", **ANN)
     assert site.tree() == good | ({"/app/new": bad["/app/new"]} if kind == "export" else {})
     assert site.client.get("/apple").data == b"2"
     assert "another cluster" not in result.stderr

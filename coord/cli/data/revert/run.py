@@ -356,7 +356,10 @@ class _Revert:
         options = self.scope.options
         hides = options.hide_values or (self.source.is_load and not self.with_values)
         words += Options(
-            excluded=excluded, allow_open=options.allow_open, hide_values=hides
+            excluded=excluded,
+            allow_open=options.allow_open,
+            show_values=options.show_values,
+            hide_values=hides,
         ).words()
         return command_line(self.scope.target.hosts, words, recursive=recursive)
 

@@ -506,22 +506,36 @@ async def test_a_compacted_revision_gets_410_with_advice_to_use_a_backup(api):
         assert "coord revert PATH --from FILE" in refused.json["detail"]
 
 
-async def test_a_copy_that_opens_a_private_subtree_offers_to_keep_its_acls(api):
+@pytest.mark.parametrize("allow_open", [False, True])
+async def test_a_copy_opens_a_private_subtree_only_on_request(api, allow_open):
     made(api)
     write(api, rq.Create("/prod", b"", PRIVATE, 0, 0))
-    wanted = {"source": "/app", "recursive": True}
+    wanted = {"source": "/app", "recursive": True, "allow_open": allow_open}
     plan = await api.get(f"/v1/revert/prod?{urlencode(wanted)}", headers=ANN)
-    opened, below = plan["exposures"]
-    assert (opened["kind"], opened["paths"], opened["warning"]) == ("opened", ["/prod"], True)
-    assert (below["kind"], below["count"]) == ("below_protected", 3)
+    found = [(it["kind"], it["count"]) for it in plan["exposures"]]
+    assert found == [("opened", 1), ("below_protected", 3)] * allow_open
 
-    wanted |= opened["protect"]
-    plan = await api.get(f"/v1/revert/prod?{urlencode(wanted)}", headers=ANN)
-    assert plan["exposures"] == []
-    await api.post("/v1/revert/prod", {**wanted, "fingerprint": plan["fingerprint"]}, headers=ANN)
+    body = {**wanted, "fingerprint": plan["fingerprint"]}
+    done = await api.post("/v1/revert/prod", body, headers=ANN)
+
+    assert done["kept_acls"] == plan["kept_acls"]
+    assert done["kept_acls"]["count"] == (0 if allow_open else 4)
     reader = api.single.node.reader
-    assert {reader.acl(path)[0] for path, _ in reader.look("/prod", "", 10)[0]} == {PRIVATE}
+    acls = {reader.acl(path)[0] for path, _ in reader.look("/prod", "", 10)[0]}
+    assert acls == {OPEN if allow_open else PRIVATE}
     assert reader.get("/prod/b/c")[0] == b"/app/b/c"
+
+
+async def test_a_last_acl_that_changes_after_the_preview_stops_the_restore(api):
+    good = made(api)
+    write(api, *deletes("/app/a"))
+    _, body = await previewed(api, good, headers=ANN)
+    write(api, rq.Create("/app/a", b"", PRIVATE, 0, 0), *deletes("/app/a"))
+
+    assert (await api.refused("POST", "/v1/revert/app", body, headers=ANN)).status == 412
+
+    await api.post("/v1/revert/app", (await previewed(api, good, headers=ANN))[1], headers=ANN)
+    assert api.single.node.reader.acl("/app/a")[0] == PRIVATE
 
 
 async def test_a_recreated_parent_gets_its_acl_back_on_request(api):

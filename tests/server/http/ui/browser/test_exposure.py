@@ -146,20 +146,35 @@ def test_the_acl_editor_asks_for_confirmation_before_it_widens_access(visit, app
             assert acl_of(ann, "/widened/key") == expected
 
 
-def test_a_copy_can_keep_the_target_protected(visit, app):
-    """Staging is open, and production is not."""
-    app.create("/staging/mode", b"new", make_parents=True)
+def test_a_copy_keeps_the_target_protected_unless_the_box_is_ticked(visit, app):
+    """Staging is open, and production is not. The second copy would change only the ACLs."""
+    app.create("/staging", acl=OPEN)
+    app.create("/staging/mode", b"new", acl=OPEN)
     app.create("/production", acl=[APP, ANN])
     page, dialog = visit("/staging")
-    press(page, "Copy")
-    dialog.get_by_label("New path").fill("/production")
-    press(dialog, "Preview")
-    dialog.get_by_text("/production/mode is created more open than its parent").wait_for()
-    dialog.get_by_role("button", name="Copy anyway").wait_for()
-    press(dialog, "Keep it protected")
+
+    def preview():
+        press(page, "Copy")
+        dialog.get_by_label("New path").fill("/production")
+        press(dialog, "Preview")
+
+    preview()
+    dialog.get_by_text("would open /production/mode, so the stricter ACL is kept").wait_for()
+    assert not dialog.get_by_label("Write the source's ACLs").is_checked()
+    page.screenshot(path="/tmp/restore_a.png")
     press(dialog, "Copy")
-    page.get_by_text("Copied to /production.").wait_for()
+    page.get_by_text("Kept the stricter ACL of /production/mode.").wait_for()
     assert acl_of(app, "/production/mode") == [APP, ANN]
+
+    preview()
+    dialog.get_by_label("Only create missing znodes").uncheck()
+    dialog.get_by_text("the only change would be to open /production and").wait_for()
+    page.screenshot(path="/tmp/restore_b.png")
+    dialog.get_by_label("Write the source's ACLs").check()
+    dialog.get_by_text("become more open than they are now").wait_for()
+    press(dialog, "Copy")
+    dialog.wait_for(state="detached")
+    assert acl_of(app, "/production/mode") == list(OPEN)
 
 
 def test_a_restore_can_protect_a_recreated_parent(visit, app):

@@ -29,8 +29,8 @@ const OPPOSITES = {
   delete: ["only_missing"],
   only_missing: ["delete"],
 };
-const ALLOW_OPEN = "Write the source's ACLs, even if that opens znodes";
-const KEEP_ACLS = "Keep the current ACLs; new znodes get their parent's";
+/** Finds the arguments that the server offers when it refuses to open a znode. */
+const CHOICES = /(?:\. Choose:|;) (allow_open writes .*)/;
 /** Finds the znode in the server's refusal to read or write it. */
 const BLOCKING = /^(\/.*) has changed, and an ACL|^the ACL of (\/.*) does not allow|^cannot \w+ (?:the ACL of )?(\/.*): /;
 
@@ -76,8 +76,8 @@ class RestoreDialog {
       only_missing: this.option("Only create missing znodes; leave existing ones as they are", "only_missing"),
       delete: this.option("Delete the znodes that the file lacks", "delete"),
       recursive: this.option("Include descendants", "recursive"),
-      keep_acls: this.option(KEEP_ACLS, "keep_acls"),
-      allow_open: this.option(ALLOW_OPEN, "allow_open"),
+      keep_acls: this.option("Keep the current ACLs; new znodes get their parent's", "keep_acls"),
+      allow_open: this.option("Write the source's ACLs, even if that opens znodes", "allow_open"),
       restore_acls: this.option("Restore the ACLs that have become more open", "restore_acls"),
       skip_counters: this.option("Do not advance sequence counters; sequential names can repeat", "skip_counters"),
     };
@@ -217,7 +217,7 @@ class RestoreDialog {
     if (problem.more?.cause === "sequence_counters") this.options.skip_counters.hidden = false;
     const blocking = BLOCKING.exec(problem.message)?.slice(1).find(Boolean);
     const said = problem.message;
-    const choices = said.split(". Choose: ")[1] ?? "";
+    const choices = CHOICES.exec(said)?.[1] ?? "";
     for (const name of ["allow_open", "keep_acls"]) if (choices.includes(name)) this.options[name].hidden = false;
     problem.message = this.inOwnWords(said);
     // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
@@ -233,7 +233,7 @@ class RestoreDialog {
   inOwnWords(message) {
     return message
       .replace(/(, or|\. To load all of it at .*,) give from_path .*/, "")
-      .replace(/\. Choose: allow_open .*/, ". Choose below how to treat the ACLs")
+      .replace(CHOICES, ". Choose below how to treat the ACLs")
       .replace("set skip_counters", 'select "Do not advance sequence counters"')
       .replace(/^exclude (?=\/)/, "The path to leave out ")
       .replace(". Keeping the present ACLs avoids this", (advice) => (this.options.keep_acls.hidden ? "" : advice));
