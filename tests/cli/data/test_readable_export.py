@@ -73,7 +73,7 @@ def test_the_guides_example(site):
     printed += site.run(*verify).stdout.splitlines(keepends=True)[0]
     printed += site.run(*load, "--yes", "--show-values").stdout
     for line in printed.splitlines():
-        assert re.sub(r"--undo \d+ --recursive.*", "--undo 12 --recursive", line) in text
+        assert re.sub(r"--undo \d+ --show-values (\S+).*", r"--undo 12 \1", line) in text
     assert site.tree("/shop")["/shop/limits"] == (b"carts=100\nitems=50", LOCAL)
 
 
