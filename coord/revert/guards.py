@@ -81,11 +81,13 @@ def choose(
         znode = written[path]
         then, now = znode.then, znode.now
         assert then is not None
-        is_same = then.acl == guard and (bool(guard) or origin != "last")
-        if is_same or origin == "source":
+        if origin == "source" or (then.acl == guard and origin != "last"):
             continue
         is_readable = bool(guard and then.acl)
-        if is_readable and not newly_granted(then.acl, guard):
+        # The server gives such a znode its parent's actual ACL, which may differ from the target's.
+        is_copied = origin == "last" and path in past.inheriting and not can_copy(then.acl)
+        is_stricter = is_readable and not newly_granted(then.acl, guard)
+        if is_stricter and not (is_copied and not _has(parent_of(path), then.acl, past, choice)):
             continue
         is_masked = any(map(is_redacted, (*guard, *then.acl)))
         inherits = not (now or can_copy(guard))

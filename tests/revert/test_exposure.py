@@ -161,6 +161,16 @@ def test_a_doubtful_last_acl_is_refused_without_offering_the_open_parents(source
     assert "keep_acls" not in str(refusal.value)
 
 
+def test_a_znode_does_not_inherit_an_open_acl_in_place_of_its_masked_last_one():
+    """The file omits the child's ACL, and the parent's masked ACL in the file is not written."""
+    masked = EMPTY._replace(acl=(Acl(ALL, "digest", "bob:x"),))
+    saved = Saved("/app", {"/app": masked, "/app/a": masked}, inheriting=frozenset({"/app/a"}))
+    past = to_end(compare(saved, "/app", {"/": EMPTY, "/app": EMPTY}))
+    past.last_acls = {"/app/a": masked.acl}
+    with pytest.raises(BadArgumentsError, match="cannot write the ACL"):
+        to_end(plan_revert(past, "/app", recursive=True, counters=False, only_missing=True))
+
+
 @settings(max_examples=300)
 @given(trees(b"new"), trees(b"old"), st.sampled_from(FLAGS))
 def test_no_intermediate_state_grants_more_access_than_the_first_and_last(saved, now, flags):

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from coord_client import Client
 
 _CHOICES: Final = {
-    ("keep_acls", False): "to give each znode the stricter ACL",
+    ("keep_acls", False): "to use the source's ACLs too",
     ("restore_acls", True): "to restore the ACL too",
 }
 

@@ -161,15 +161,14 @@ def test_a_copy_keeps_the_target_protected_unless_the_box_is_ticked(visit, app):
     preview()
     dialog.get_by_text("would open /production/mode, so the stricter ACL is kept").wait_for()
     assert not dialog.get_by_label("Write the source's ACLs").is_checked()
-    page.screenshot(path="/tmp/restore_a.png")
     press(dialog, "Copy")
     page.get_by_text("Kept the stricter ACL of /production/mode.").wait_for()
     assert acl_of(app, "/production/mode") == [APP, ANN]
 
+    page, dialog = visit("/staging")
     preview()
     dialog.get_by_label("Only create missing znodes").uncheck()
     dialog.get_by_text("the only change would be to open /production and").wait_for()
-    page.screenshot(path="/tmp/restore_b.png")
     dialog.get_by_label("Write the source's ACLs").check()
     dialog.get_by_text("become more open than they are now").wait_for()
     press(dialog, "Copy")
