@@ -4,6 +4,7 @@ subtree was saved."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
@@ -30,6 +31,7 @@ _ATTEMPTS_MAX: Final = 3
 _LOOKUPS_MAX: Final = 200
 """The most znodes whose history is looked up one by one. If there are more, the whole subtree's
 history is scanned."""
+_LOOKUPS_AT_ONCE: Final = 32
 
 
 async def _at_once(steps: Steps[T]) -> T:
@@ -100,19 +102,28 @@ async def read_last_acls(
     found: dict[str, tuple[Acl, ...]] = {}
     unknown = await run(_sort_missing(past, changed, found))
     forgotten: set[str] = set()
-    while path := await run(_next_to_look_up(unknown, forgotten)):
-        try:
-            request = rq.Admin(rq.HISTORY, {"path": path, "limit": 1, "omit_values": True})
-            changes, *_ = await ask(request)
-            found[path] = tuple(Acl(*it) for it in changes[0]["acl"]) if changes else ()
-        except NoAuthError:
-            found[path] = ()
-        except NoNodeError:
-            if past.saved_at is None:  # The delete was in the history a moment ago.
-                found[path] = ()
+    while paths := await run(_next_to_look_up(unknown, forgotten)):
+        acls = await asyncio.gather(*(_last_acl(ask, it) for it in paths))
+        for path, acl in zip(paths, acls, strict=True):
+            # If the target is in the history, the delete was there a moment ago.
+            if acl is not None or past.saved_at is None:
+                found[path] = acl or ()
             else:
                 forgotten.add(path)
     return found
+
+
+async def _last_acl(ask: Ask, path: str) -> tuple[Acl, ...] | None:
+    """Return None if the path has no history, and an empty ACL if the history is unreadable."""
+    try:
+        changes, *_ = await ask(
+            rq.Admin(rq.HISTORY, {"path": path, "limit": 1, "omit_values": True})
+        )
+    except NoAuthError:
+        return ()
+    except NoNodeError:
+        return None
+    return tuple(Acl(*it) for it in changes[0]["acl"]) if changes else ()
 
 
 def _sort_missing(
@@ -131,14 +142,18 @@ def _sort_missing(
     return iter((yield from sorted_in_steps(unknown)))
 
 
-def _next_to_look_up(paths: Iterator[str], forgotten: set[str]) -> Steps[str | None]:
+def _next_to_look_up(paths: Iterator[str], forgotten: set[str]) -> Steps[list[str]]:
     """A znode is deleted before its parent, so it has no history if its missing parent has none."""
+    found = []
     for path in paths:
-        if parent_of(path) not in forgotten:
-            return path
-        forgotten.add(path)
+        if parent_of(path) in forgotten:
+            forgotten.add(path)
+        else:
+            found.append(path)
+        if len(found) == _LOOKUPS_AT_ONCE:
+            break
         yield
-    return None
+    return found
 
 
 async def _read_parent(ask: Ask, past: Past, root: str) -> None:

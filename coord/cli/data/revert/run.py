@@ -51,7 +51,7 @@ _CHOICES: Final = {
 def run(scope: Scope, source: Source, *, yes: bool, with_values: bool) -> None:
     options, path, title = scope.options, scope.path, source.title
     plan = _plan(scope, source)
-    job = _Revert(scope, source, plan, with_values)
+    job = _Revert(scope, source, plan, with_values, is_prompted=not yes)
     is_preview = options.dry_run or options.check
     refusals = list(_refusals(scope, plan)) if source.is_load else []
     will_ask = is_preview or bool(refusals) or not yes
@@ -177,6 +177,7 @@ class _Revert:
     source: Source
     plan: Plan
     with_values: bool
+    is_prompted: bool
     written: list[int] = field(default_factory=list)
     """The revisions of the acknowledged writes. After the first, writes that only advance sequence
     counters are left out, because they need no undo."""
@@ -336,7 +337,8 @@ class _Revert:
     async def _check_guards(self, client: Client, changed: Collection[str]) -> None:
         """Raise CompareError if an ACL that decided a new znode's has changed since planning."""
         past, ask = self.source.past, partial(self.scope.ask, client)
-        last_acls = await read_last_acls(ask, past, changed)
+        # This can take a request for each znode, and without a prompt they have just been read.
+        last_acls = await read_last_acls(ask, past, changed) if self.is_prompted else {}
         for action, path, *_ in self.plan.items:
             # A delete that has left the history in the meantime is no change.
             if action == "create" and last_acls.get(path) not in (None, past.last_acls.get(path)):
