@@ -94,7 +94,7 @@ public class Program {
 
   static Object load(PutRevertPathRequest file, String fingerprint) throws ApiException {
     return api.putRevertPath("app", file, fingerprint == null, null, true, null, null, null, null,
-        null, null, fingerprint, null, null, null, null).getActualInstance();
+        null, null, null, fingerprint, null, null, null, null).getActualInstance();
   }
 
   static void exportAndLoad() throws Exception {
