@@ -353,12 +353,12 @@ _ALL: Final = (
     Option(
         "auth.kerberos_require_account",
         parsers.switch,
-        False,
-        "Refuse principals that are not users.",
+        True,
+        "Refuse Kerberos principals that are not users.",
         _show_switch,
         must_be_equal=True,
-        advice="Turn it on when you use roles, which do not restrict a principal without an"
-        " account.",
+        advice="If it is off, such a principal counts as logged in and only ACLs limit it, as in"
+        " ZooKeeper. Deleting a user then removes the limits of its roles.",
     ),
     Option(
         "auth.kerberos_rules",

@@ -30,6 +30,13 @@ _FILE_BYTES_MAX: Final = 1_024 * 1_024
 _ADMIN_TIMEOUT_S: Final = 3.0
 _DATA_KEYS: Final = ("dataDir", "dataLogDir")
 _RUN_THERE: Final = "run this in ZooKeeper's working directory, which `pwdx PID` prints"
+_COMMENTS: Final = {
+    "auth.kerberos_require_account": (
+        "As in ZooKeeper, a Kerberos principal needs no user, and only ACLs limit it. Before you"
+        " rely on roles, give each principal a user with `coord user add` and delete this setting."
+    ),
+}
+"""The comments that precede settings in the translated file."""
 
 
 @click.command("from-zookeeper")
@@ -239,10 +246,12 @@ def _toml(made: Translation) -> str:
         for key in keys:
             # These values are valid TOML when encoded as JSON, once DEL is escaped.
             value = json.dumps(made.settings[key], ensure_ascii=False).replace("\x7f", "\\u007f")
+            lines += _comment(_COMMENTS.get(key, ""))
             lines.append(f"{key.partition('.')[2]} = {value}")
     if made.omitted:
-        lines += ["", *textwrap.wrap(
-            printable(f"Not carried over: {', '.join(made.omitted)}"),
-            100, initial_indent="# ", subsequent_indent="# ",
-        )]  # fmt: skip
+        lines += ["", *_comment(f"Not carried over: {', '.join(made.omitted)}")]
     return "\n".join(lines) + "\n"
+
+
+def _comment(text: str) -> list[str]:
+    return textwrap.wrap(printable(text), 100, initial_indent="# ", subsequent_indent="# ")

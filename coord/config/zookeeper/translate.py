@@ -455,6 +455,18 @@ class _Translator:
                 f"Kerberos needs coord[kerberos], and coord's user must be able to read"
                 f" {self._local.keytab}"
             )
+        if self._local.keytab or self._may_use_sasl_unseen():
+            settings["auth.kerberos_require_account"] = False
+
+    def _may_use_sasl_unseen(self) -> bool:
+        """Whether zoo.cfg mentions SASL, and there is no JAAS file to name the mechanism."""
+        return self._local.keytab is None and (
+            "sasl" in required_schemes(self._zoo)
+            or any(
+                key.startswith(_SASL_KEYS) or entry.value.endswith("SASLAuthenticationProvider")
+                for key, entry in self._zoo.entries.items()
+            )
+        )
 
     def _features(self) -> None:
         zoo, settings = self._zoo, self._settings
@@ -467,16 +479,12 @@ class _Translator:
 
     def _logins(self) -> None:
         local, schemes = self._local, required_schemes(self._zoo)
-        may_use_sasl = "sasl" in schemes or any(
-            key.startswith(_SASL_KEYS) or entry.value.endswith("SASLAuthenticationProvider")
-            for key, entry in self._zoo.entries.items()
-        )
         if local.has_users:
             self._notes.append(
                 "the JAAS file has DIGEST-MD5 users: pass --jaas to the import as well, which"
                 " creates them. Otherwise their clients cannot log in, and lose their sessions"
             )
-        elif local.keytab is None and may_use_sasl:
+        elif self._may_use_sasl_unseen():
             self._notes.append(
                 "no JAAS file was read: if clients use Kerberos, pass --jaas here. If they use"
                 " DIGEST-MD5, pass --jaas to the import, which creates their users"

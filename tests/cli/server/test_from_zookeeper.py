@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import sys
 import threading
 import tomllib
@@ -489,6 +490,25 @@ def test_relative_paths_are_resolved_against_the_working_directory(tmp_path):
     assert [it.partition(":")[0] for it in became] == [
         str(tmp_path / "zk/dynamic"), str(tmp_path / "zk"), f"{keytab}, which was not found", key,
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("line", "module", "is_off"),
+    [
+        ("", 'Krb5LoginModule required keyTab="/k"', True),
+        ("kerberos.removeHostFromPrincipal=true", "", True),
+        ("sessionRequireClientSASLAuth=true", 'DigestLoginModule required user_a="b"', False),
+        ("", "", False),
+    ],
+)
+def test_principals_need_no_user_if_zookeeper_may_use_kerberos(line, module, is_off):
+    """Other clusters keep the default, in case they turn Kerberos on later."""
+    Path("jaas").write_text(f"Server {{ a.{module}; }};")
+
+    translated(f"{ENSEMBLE}{line}", "-o", "coord.toml", *["--jaas=jaas"] * bool(module))
+
+    pattern = r"\n# .+\nkerberos_require_account = false\n"
+    assert bool(re.search(pattern, Path("coord.toml").read_text())) == is_off
 
 
 def test_a_standalone_server_gets_a_free_peer_port(monkeypatch):
