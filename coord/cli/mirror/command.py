@@ -23,7 +23,14 @@ from coord.cli.mirror.directory import Options
 from coord.cli.mirror.options import file_options
 from coord.cli.mirror.plan import Step
 from coord.cli.mirror.transfer import Pull, Push, Transfer
-from coord.model.errors import BadArgumentsError, CoordError, OperationTimeoutError, StorageError
+from coord.model.errors import (
+    BadArgumentsError,
+    CoordError,
+    NoAuthError,
+    OperationTimeoutError,
+    StorageError,
+)
+from coord.revert.exposure import listed
 from coord_client import Client, TreeCache
 from coord_client.recipes.sequence import first_of
 
@@ -40,9 +47,18 @@ class _Mirror:
     reload: str | None
     _needs_reload: bool = False
     _warned: set[str] = field(default_factory=set)
+    _unreadable: list[str] = field(default_factory=list)
 
     async def run_once(self) -> int:
-        """Copy the changes once. Return the exit code of the reload command, or 0."""
+        """Copy the changes once. Return the exit code of the reload command, or 0. If that is 0 and
+        a znode was unreadable, raise NoAuthError."""
+        code = await self._pass()
+        if code == exits.OK and self._unreadable:
+            paths = listed(self._unreadable, len(self._unreadable))
+            raise NoAuthError(f"the copy is incomplete: cannot read {paths}")
+        return code
+
+    async def _pass(self) -> int:
         try:
             await self._copy()
         except CoordError:  # coord's timeout error is also an OSError, but not a storage error.
@@ -64,7 +80,7 @@ class _Mirror:
                 hangup.clear()
                 output.note("received SIGHUP; comparing both sides again")
             try:
-                has_failed, reported = await self.run_once() != exits.OK, ""
+                has_failed, reported = await self._pass() != exits.OK, ""
             except CoordError as error:
                 if str(error) != reported:
                     output.note(f"{error} (retrying)")
@@ -78,10 +94,16 @@ class _Mirror:
         plan = await self.transfer.prepare()
         if plan.problems:
             raise BadArgumentsError("; ".join(plan.problems))
-        for warning in plan.warnings:
+        self._unreadable = plan.unreadable
+        warnings = plan.warnings + [
+            f"skipping {path}: permission denied, so its local copy stays as it is; grant READ on"
+            " it, or leave it out with --exclude"
+            for path in plan.unreadable
+        ]
+        for warning in warnings:
             if warning not in self._warned:
                 output.note(warning)
-        self._warned = set(plan.warnings)
+        self._warned = set(warnings)
         if self.dry_run:
             for step in plan.steps:
                 self._show(step)
@@ -228,7 +250,10 @@ def pull_command(target: Target, /, directory: str, **options: Any) -> None:
 
     Keeps copying changes until interrupted. A znode with readable children becomes a directory,
     without its value. Unless you pass --in-place, each file is replaced atomically. Symbolic links
-    inside DIR are never followed. Unreadable znodes and /zookeeper are not copied.
+    inside DIR are never followed. /zookeeper is not copied.
+
+    An unreadable znode is reported, and the files at and below its name stay as they are, even with
+    --delete. The other znodes are copied. With --once, the exit code is then 1.
 
     \b
     Example:

@@ -50,6 +50,8 @@ class Plan:
     steps: list[Step] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    unreadable: list[str] = field(default_factory=list)
+    """The paths of the znodes that cannot be copied. The steps copy the others."""
 
 
 def below(root: str, name: str) -> str:
@@ -156,16 +158,31 @@ def push(
 
 
 def pull(
-    znodes: Mapping[str, bytes], files: Files, directories: set[str], *, delete: bool, backup: bool
+    znodes: Mapping[str, bytes],
+    files: Files,
+    directories: set[str],
+    unread: set[str],
+    *,
+    delete: bool,
+    backup: bool,
 ) -> Plan:
-    """Plan the local changes. Znodes in ``directories`` become directories even if childless."""
+    """Plan the local changes. Znodes in ``directories`` become directories even if childless. Those
+    in ``unread`` exist but were not read, so no file at or below their names is deleted."""
     plan = Plan()
-    backups = {name + BACKUP_SUFFIX for name in znodes} if backup else set()
-    for name in sorted(backups & znodes.keys()):
+    names = znodes.keys() | unread
+    backups = {name + BACKUP_SUFFIX for name in names} if backup else set()
+    for name in sorted(backups & names):
         plan.problems.append(f"{name[1:]} is a znode, so --backup would overwrite its file")
-    if len(znodes) == 1 and znodes[ROOT] and not directories:
+    if len(znodes) == 1 and znodes[ROOT] and not (directories or unread):
         plan.problems.append("PATH has a value and no children; pull its parent instead")
+    spared = {name for name in files if unread & {name, *_ancestors([name])}} if unread else set()
     parents = _ancestors(znodes) | directories
+    # A znode whose children are all unread stays what it is here, a directory or a file.
+    parents |= {
+        name
+        for name in _ancestors(unread) | (unread & znodes.keys())
+        if files.get(name) is Special.DIRECTORY or not (name in files or znodes.get(name))
+    }
     replaced = set()
     for name, data in sorted(znodes.items()):
         entry = files.get(name)
@@ -190,7 +207,7 @@ def pull(
                 needed = "a directory" if is_directory else "a file"
                 plan.problems.append(f"{name[1:]} is {found}; --delete replaces it with {needed}")
     excluded = {name for name, entry in files.items() if entry is Special.EXCLUDED}
-    kept = excluded | _ancestors(excluded) | backups
+    kept = excluded | _ancestors(excluded) | backups | spared
     for name in sorted(replaced & _ancestors(excluded)):
         plan.problems.append(f"{name[1:]} must become a file, but it contains excluded entries")
     extra = files.keys() - znodes.keys() - kept if delete else set()

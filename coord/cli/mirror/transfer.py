@@ -14,7 +14,8 @@ from coord.cli.data.protection import EXACT_COPY, Caller, listed
 from coord.cli.data.revert.undo import command_line
 from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory, Options
-from coord.cli.mirror.plan import Files, Plan, Step, below
+from coord.cli.mirror.omissions import Omissions, find_omissions
+from coord.cli.mirror.plan import Files, Plan, Special, Step, below
 from coord.file_lookup import exists
 from coord.model import inherit_rules
 from coord.model.acl import CREATE, READ, WRITE, Acl
@@ -24,9 +25,11 @@ from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create, GetAcl
 from coord_client import CachedNode, Client, CreateMode, ReadLevel, TreeCache
+from coord_client.caches.contents import Snapshot
 from coord_client.operations import Kind
 
 POLL_S: Final = 0.5
+UNREADABLE_POLL_S: Final = 5.0
 SETTLE_POLLS_MAX: Final = 10
 """A directory that never stops changing is pushed after this many polls."""
 OPERATION_BYTES: Final = 128
@@ -47,11 +50,13 @@ class Transfer(ABC):
         self._directory = Directory(directory, options)
         self._options = options
 
-    def _znodes(self) -> dict[str, CachedNode]:
-        prefix = self._cache.path.rstrip("/")
+    def _name(self, path: str) -> str:
+        return path.removeprefix(self._cache.path.rstrip("/")) or ROOT
+
+    def _znodes(self, snapshot: Snapshot) -> dict[str, CachedNode]:
         return {
-            path.removeprefix(prefix) or ROOT: node
-            for path, node in self._cache.snapshot().items()
+            self._name(path): node
+            for path, node in snapshot.items()
             if not plan.is_reserved(self._client.server_path(path))
         }
 
@@ -92,29 +97,81 @@ class Pull(Transfer):
     def __init__(self, client: Client, cache: TreeCache, directory: Path, options: Options) -> None:
         super().__init__(client, cache, directory, options)
         self._changed = asyncio.Event()
+        self._omissions: Omissions | None = None
+        """What the cache lacked in the last pass. None if the cache has changed since."""
+        self._leaves: set[str] = set()
+        self._is_reloading = False
         cache.on_change(lambda _: self._changed.set())
 
     async def prepare(self) -> Plan:
         """Plan the changes. A missing subtree raises NoNodeError, so that a typo cannot empty the
         directory."""
+        if self._is_reloading:
+            await self._cache.wait_for()
+            self._is_reloading = False
+        if self._changed.is_set():
+            self._omissions = None
         self._changed.clear()
-        return await asyncio.to_thread(self._compare)
+        snapshot = self._cache.snapshot()
+        files = await asyncio.to_thread(self._scan, snapshot)
+        # During an outage, keep the last result, so that a pass can still repair files and reload.
+        if self._omissions is None or not self._cache.is_stale:
+            self._omissions = await self._find_omissions(snapshot, files)
+        if self._omissions.needs_reload:
+            self._omissions, self._is_reloading = None, True
+            await self._cache.close()
+            await self._cache.start(wait=False)
+            return await self.prepare()
+        return await asyncio.to_thread(self._compare, snapshot, files, self._omissions)
 
-    def _compare(self) -> Plan:
-        znodes = {name: node.data for name, node in self._znodes().items()}
+    def _scan(self, snapshot: Snapshot) -> Files:
+        if not exists(self._directory.root):
+            return {}
+        return self._directory.scan(self._znodes(snapshot), enter_all=self._options.delete)
+
+    def _is_left_out(self, path: str) -> bool:
+        is_reserved = plan.is_reserved(self._client.server_path(path))
+        return is_reserved or self._is_excluded(self._name(path))
+
+    async def _find_omissions(self, snapshot: Snapshot, files: Files) -> Omissions:
+        """Skip the znodes that were childless in an earlier pass and still look so on both sides.
+        A pass then costs one read for each directory, and not one for each file."""
+        leaves = {
+            path
+            for path in self._leaves
+            if path in snapshot
+            and not snapshot.children(path)
+            and files.get(self._name(path)) is not Special.DIRECTORY
+        }
+        paths = (path for path in snapshot if path not in leaves)
+        found = await find_omissions(self._client, snapshot, paths, self._is_left_out)
+        self._leaves = leaves | found.leaves
+        return found
+
+    def _compare(self, snapshot: Snapshot, files: Files, omissions: Omissions) -> Plan:
+        znodes = {name: node.data for name, node in self._znodes(snapshot).items()}
         excluded = {name for name in znodes if self._is_excluded(name)}
         # A znode remains a directory even if all its children are excluded.
         emptied = {parent_of(name) for name in excluded} - excluded
         znodes = {name: data for name, data in znodes.items() if name not in excluded}
         if not znodes:
             raise NoNodeError(f"znode {self._cache.path} does not exist")
-        files: Files = {}
-        if exists(self._directory.root):
-            files = self._directory.scan(znodes, enter_all=self._options.delete)
         made = plan.pull(
-            znodes, files, emptied, delete=self._options.delete, backup=self._options.backup
+            znodes,
+            files,
+            emptied,
+            {
+                self._name(path)
+                for path in omissions.missing | omissions.unreadable
+                if not plan.is_reserved(self._client.server_path(path))
+            },
+            delete=self._options.delete,
+            backup=self._options.backup,
         )
-        return self._checked(made, [*excluded, *znodes, *files])
+        made.unreadable = sorted(omissions.unreadable)
+        return self._checked(
+            made, [*excluded, *znodes, *files, *map(self._name, omissions.missing)]
+        )
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:
         for step in steps:
@@ -125,7 +182,12 @@ class Pull(Transfer):
         return str(self._directory.root / step.name[1:])
 
     async def wait_changed(self) -> None:
-        await self._changed.wait()
+        """Poll while a znode is unreadable, because no event reports that it has become
+        readable."""
+        is_polling = self._omissions is not None and bool(self._omissions.unreadable)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(UNREADABLE_POLL_S if is_polling else None):
+                await self._changed.wait()
 
 
 class Push(Transfer):
@@ -156,7 +218,7 @@ class Push(Transfer):
 
     def _compare(self) -> Plan:
         self._files = self._directory.scan_source()
-        znodes = self._znodes()
+        znodes = self._znodes(self._cache.snapshot())
         made = plan.push(
             self._files,
             {name: node.data for name, node in znodes.items()},
