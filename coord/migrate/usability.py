@@ -45,6 +45,11 @@ def warnings(staging: Staging, users: Users, config: Config) -> Iterator[str]:
             "auth.required is set, and no users are imported, so clients will be refused:"
             f" {_USE_JAAS}. For clients that use `addauth digest` or a certificate, {ADMIT_ALL}"
         )
+    if config.auth.keytab and config.auth.kerberos_require_account:
+        yield (
+            "Kerberos principals that are not users will be refused and lose their sessions: set"
+            " auth.kerberos_require_account to false on every server, until each has a user"
+        )
     if config.auth.keytab and users.roles:
         yield (
             "the JAAS file's passwords will work, although a ZooKeeper that uses Kerberos accepts"

@@ -63,6 +63,7 @@ def test_imported_users_allow_kerberos_logins_if_a_keytab_is_configured(
     source = ["import", "zookeeper", coord_cluster.hosts, *target.flags, *jaas(tmp_path)]
     done = coord(*source, "--admin=root", f"--set=auth.keytab={tmp_path}/keytab")
     assert "passwords will work" in done.stderr
+    assert "set auth.kerberos_require_account to false" in " ".join(done.stderr.split())
     target.serve()
 
     listing = run_as("root", target, "user", "list", "--json")

@@ -9,6 +9,12 @@ from coord.health.reports import Diagnostics
 _SETTING: Final = "auth.kerberos_require_account"
 
 
+def is_without_effect(key: str, diagnostics: Diagnostics) -> bool:
+    """Whether ``key`` need not equal the other servers' value, because Kerberos is off. The default
+    differs between releases, which must not cause a warning during an upgrade."""
+    return key == _SETTING and not diagnostics["settings"].get("auth.keytab")
+
+
 def describe(diagnostics: Diagnostics) -> tuple[str, str]:
     """A message and its remedy, which is empty if nothing is wrong."""
     settings = diagnostics.get("settings", {})
@@ -18,8 +24,8 @@ def describe(diagnostics: Diagnostics) -> tuple[str, str]:
     if diagnostics["has_roles"] and not is_required:
         remedy = (
             "give each principal a role and a user (`coord role add ROLE --write-acl PATH`,"
-            f" `coord user add NAME --no-password --role ROLE`), then set {_SETTING} on every"
-            " server"
+            f" `coord user add NAME --no-password --role ROLE`), then set {_SETTING} to true"
+            " on every server"
         )
         return "roles do not restrict principals that have no account", remedy
     if diagnostics["has_open_certificate_users"]:

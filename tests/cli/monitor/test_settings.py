@@ -41,10 +41,19 @@ def test_a_setting_that_differs_between_servers_is_named_in_a_warning(key, value
     assert (result.level, result.message.split()[0]) == (WARNING, key)
 
 
+def test_servers_with_kerberos_must_agree_on_principals_without_users():
+    keytab, key = {"auth.keytab": "/a"}, "auth.kerberos_require_account"
+
+    (result,) = _checked(_sent(keytab), _sent({**keytab, key: "false"}))
+
+    assert (result.level, result.message.split()[0]) == (WARNING, key)
+
+
 @pytest.mark.parametrize(
     ("one", "other"),
     [
         ({"auth.keytab": "/a"}, {"auth.keytab": "/b"}),
+        ({}, {"auth.kerberos_require_account": "false"}),
         ({"zookeeper.ensemble_names": "a,b"}, {"zookeeper.ensemble_names": "b,a"}),
         ({"tls.dir": "/a"}, {"tls.dir": "/b", "tls.mode": "required", "tls.http": "required"}),
         ({}, {"tls.http_auth": "required", "tls.mode": "off", "log.level": "debug"}),

@@ -42,11 +42,13 @@ CHECKED_MEMORY = {"PYTHONMALLOC": "debug"}
 
 @contextlib.contextmanager
 def _serving(realm, directory, **settings):
-    """A server that has the keytab of ``SERVICE``, and its audit log in ``directory``."""
+    """A server that has the keytab of ``SERVICE``, and its audit log in ``directory``. As in
+    ZooKeeper, principals need no users."""
     node = ServedNode(1, directory / "data")
     settings |= {
         **CHECKED_MEMORY,
         "COORD_AUTH_KEYTAB": str(realm.keytab(SERVICE)),
+        "COORD_AUTH_KERBEROS_REQUIRE_ACCOUNT": "false",
         "COORD_AUDIT_FILE": str(directory / "audit"),
         "COORD_AUDIT_READS": "true",
     }
