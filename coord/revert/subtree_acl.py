@@ -1,0 +1,199 @@
+"""Gives the non-ephemeral znodes of a subtree the same ACL, for ``coord acl set`` and the HTTP API.
+
+The subtree is read before the first write. Children are written before their parent, because the
+new ACL may lock the user out. After an interruption, the ancestors of the remaining znodes then
+still have their old ACLs, so a second run can reach those znodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Container, Coroutine, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+
+from coord.model import errors
+from coord.model import requests as rq
+from coord.model.acl import Acl
+from coord.model.paths import join
+from coord.model.znode import Stat
+from coord.revert.names import is_system
+from coord.revert.writes import batched
+
+if TYPE_CHECKING:
+    from coord.protocol.native.client import Reply
+
+T = TypeVar("T")
+_AT_ONCE: Final = 100
+"""The maximum number of concurrent reads."""
+EXCLUDED: Final = "excluded"
+EPHEMERAL: Final = "ephemeral znode"
+UNREADABLE: Final = "no READ permission; its descendants stay as well"
+NO_ADMIN: Final = "no ADMIN permission"
+
+
+class Znode(NamedTuple):
+    acl: tuple[Acl, ...]
+    stat: Stat
+
+
+class Tree(Protocol):
+    """The cluster as the user may see it. Paths are within the user's chroot."""
+
+    def full(self, path: str) -> str:
+        """Prepend the chroot."""
+
+    async def get_acl(self, path: str) -> tuple[tuple[Acl, ...], Stat]:
+        """Raises NoAuthError or NoNodeError."""
+
+    async def children(self, path: str) -> list[str]:
+        """Raises NoAuthError or NoNodeError."""
+
+    async def exists(self, path: str) -> bool:
+        """Whether the znode exists."""
+
+    async def lacks_admin(self, path: str) -> bool | None:
+        """Whether the user is known to lack ADMIN. None if the znode is gone."""
+
+    async def write(self, request: rq.Multi) -> Reply:
+        """Commit a transaction, whose paths are full."""
+
+
+@dataclass(slots=True)
+class Survey:
+    """What happens to each znode, by its path."""
+
+    changed: dict[str, Znode] = field(default_factory=dict)
+    skipped: dict[str, str] = field(default_factory=dict)
+    """The reason, by path."""
+    unchangeable: dict[str, Znode] = field(default_factory=dict)
+    """The skipped znodes that are known to have another ACL."""
+    unchanged: int = 0
+
+    def skipped_for(self, *reasons: str) -> list[str]:
+        return sorted(path for path, reason in self.skipped.items() if reason in reasons)
+
+    def by_acl(self) -> dict[tuple[Acl, ...], list[str]]:
+        groups = defaultdict(list)
+        for path in sorted(self.changed):
+            groups[self.changed[path].acl].append(path)
+        return groups
+
+
+async def take_survey(
+    tree: Tree,
+    root: str,
+    stored: Container[tuple[Acl, ...]],
+    excluded: Container[str] = (),
+    on_page: Callable[[int], None] = lambda _: None,
+) -> Survey:
+    """Read the subtree. ``stored`` has the forms in which the server may store the new ACL, and
+    ``on_page`` gets the number of znodes read so far. Raises CoordError."""
+    survey = Survey()
+    known: dict[tuple[Acl, ...], tuple[Acl, ...]] = {}
+    waiting, count = [root], 0
+
+    async def visit(path: str) -> None:
+        try:
+            found, stat = await tree.get_acl(path)
+            names = await tree.children(path) if stat.num_children else []
+        except errors.NoAuthError:
+            survey.skipped[path] = UNREADABLE
+            return
+        except errors.NoNodeError:
+            return
+        below = (join(path, name) for name in names)
+        waiting.extend(it for it in below if not is_system(tree.full(it)))
+        znode = Znode(known.setdefault(found, found), stat)
+        if found in stored:
+            survey.unchanged += 1
+        elif stat.ephemeral_owner:
+            survey.skipped[path], survey.unchangeable[path] = EPHEMERAL, znode
+        else:
+            survey.changed[path] = znode
+
+    while waiting:
+        paths = waiting[-_AT_ONCE:]
+        del waiting[-_AT_ONCE:]
+        survey.skipped |= {it: EXCLUDED for it in paths if it in excluded}
+        await _each(visit, [it for it in paths if it not in excluded])
+        count += len(paths)
+        on_page(count)
+    await _skip_denied(tree, survey)
+    return survey
+
+
+async def _skip_denied(tree: Tree, survey: Survey) -> None:
+    """Skip znodes on which the user lacks ADMIN, checking one znode per distinct ACL."""
+
+    async def check(paths: list[str]) -> None:
+        for path in paths:
+            if (is_denied := await tree.lacks_admin(path)) is not None:
+                survey.skipped |= dict.fromkeys(paths if is_denied else (), NO_ADMIN)
+                return
+
+    await _each(check, list(survey.by_acl().values()))
+    for path in survey.skipped_for(NO_ADMIN):
+        survey.unchangeable[path] = survey.changed.pop(path)
+
+
+async def _each(read: Callable[[T], Coroutine[Any, Any, None]], items: Sequence[T]) -> None:
+    try:
+        for at in range(0, len(items), _AT_ONCE):
+            async with asyncio.TaskGroup() as group:
+                for item in items[at : at + _AT_ONCE]:
+                    group.create_task(read(item))
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+
+
+@dataclass(slots=True)
+class Job:
+    """Writes the ACLs. Only ACL versions are checked, so new values and children cause no
+    conflict."""
+
+    acl: tuple[Acl, ...]
+    znodes: dict[str, Znode]
+    written: list[int] = field(default_factory=list)
+    """The revisions of the acknowledged transactions."""
+    count: int = 0
+    busy: list[str] = field(default_factory=list)
+    """The written znodes that have gained children since they were listed."""
+
+    async def run(self, tree: Tree, on_batch: Callable[[int], None] = lambda _: None) -> None:
+        """``on_batch`` gets the number of ACLs set so far. Raises CoordError."""
+        order = sorted(self.znodes, reverse=True)
+        left = iter(order)
+        for request in batched((self._write_of(tree, path),) for path in order):
+            assert isinstance(request, rq.Multi)
+            paths = list(islice(left, len(request.operations)))
+            while paths:
+                paths = await self._send(tree, paths)
+            on_batch(self.count)
+
+    def _write_of(self, tree: Tree, path: str) -> rq.SetAcl:
+        return rq.SetAcl(tree.full(path), self.acl, self.znodes[path].stat.aversion)
+
+    async def _send(self, tree: Tree, paths: list[str]) -> list[str]:
+        """Send one transaction. If it fails on deleted znodes, return the other paths to retry."""
+        try:
+            reply = await tree.write(rq.Multi(tuple(self._write_of(tree, it) for it in paths)))
+        except errors.TransactionError as error:
+            if errors.NoNodeError.code not in error.results:
+                raise
+            gone = {paths[error.results.index(errors.NoNodeError.code)]}
+
+            async def check(path: str) -> None:
+                if not await tree.exists(path):
+                    gone.add(path)
+
+            await _each(check, paths)
+            return [it for it in paths if it not in gone]
+        self.written.append(reply.revision)
+        self.count += len(paths)
+        for path, (_, stat) in zip(paths, reply.body, strict=True):
+            if Stat.unpack(stat).children_created != self.znodes[path].stat.children_created:
+                self.busy.append(path)
+        return []
