@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from coord.model import authorization
 from coord.model import requests as rq
@@ -50,28 +50,45 @@ async def current_permissions(call: Call, caller: Caller, path: str) -> list[str
     return [name for name, bit in PERMISSIONS.items() if granted & bit]
 
 
-async def preview(call: Call, write: rq.SetAcl) -> dict[str, Any]:
-    """Report the permissions that the caller would lose by setting this ACL. Raises CoordError."""
+class Checked(NamedTuple):
+    """The result of a write's checks."""
+
+    acl: tuple[Acl, ...]
+    """The new ACL as it would be stored."""
+    permissions: list[str]
+    """The caller's permissions under the present ACL."""
+    revision: int
+    stat: bytes
+
+
+async def check_write(call: Call, caller: Caller, write: rq.SetAcl) -> Checked:
+    """Raise the CoordError that the write would, by making its checks in the same order."""
     path = write.path
     assert not isinstance(write.acl, str)  # Only the gateway replaces an ACL with an error text.
-    async with call.caller() as caller:
-        proven, who = caller.conn.identities or (), caller.conn.identities_here
-        # Check in the same order as a real write, so that both report the same error.
-        await call.run(call.view(caller).check_quota_write(write))
-        authorization.require_role(path, ADMIN, who)
-        acl = await call.run(resolve_acl_in_steps(write.acl, proven, is_zookeeper=False))
-        if isinstance(acl, str):
-            raise InvalidAclError(acl)
-        reply = await caller.ask(rq.GetAcl(path, int(ReadLevel.LINEARIZABLE)))
-        before = await current_permissions(call, caller, path)
-    if "admin" not in before:
+    await call.run(call.view(caller).check_quota_write(write))
+    authorization.require_role(path, ADMIN, caller.conn.identities_here)
+    proven = caller.conn.identities or ()
+    acl = await call.run(resolve_acl_in_steps(write.acl, proven, is_zookeeper=False))
+    if isinstance(acl, str):
+        raise InvalidAclError(acl)
+    reply = await caller.ask(rq.GetAcl(path, int(ReadLevel.LINEARIZABLE)))
+    permissions = await current_permissions(call, caller, path)
+    if "admin" not in permissions:
         raise NoAuthError(f"the ACL of {path} does not allow this")
     stat = reply.body[1]
     version = Stat.unpack(stat).aversion
     if write.version not in (-1, version):
         raise BadVersionError(f"the ACL of {path} has version {version}, not {write.version}")
-    lost = await call.run(_not_granted(path, acl, before, who))
-    return {"path": path, "revision": reply.revision, "stat": stat_fields(stat), "lost": lost}
+    return Checked(acl, permissions, reply.revision, stat)
+
+
+async def preview(call: Call, write: rq.SetAcl) -> dict[str, Any]:
+    """Report the permissions that the caller would lose by setting this ACL. Raises CoordError."""
+    async with call.caller() as caller:
+        who = caller.conn.identities_here
+        acl, before, revision, stat = await check_write(call, caller, write)
+    lost = await call.run(_not_granted(write.path, acl, before, who))
+    return {"path": write.path, "revision": revision, "stat": stat_fields(stat), "lost": lost}
 
 
 def _not_granted(path: str, acl: tuple[Acl, ...], names: list[str], who: Who) -> Steps[list[str]]:

@@ -15,6 +15,7 @@ from coord.model.steps import Steps
 from coord.model.znode import INT32_MAX, INT32_MIN, Stat
 from coord.node.gateway.auth.disclosure import Disclosure
 from coord.revert.revisions import format_spans, spans_of
+from coord.server.http.api import subtree_acl
 from coord.server.http.api.acl_checks import current_permissions, hash_passwords, preview
 from coord.server.http.api.deletable import uncounted
 from coord.server.http.api.deletes import delete_all
@@ -213,9 +214,16 @@ async def put_acl(call: Call) -> web.StreamResponse:
     entries = member(await call.json(), "acl", list)
     await call.run(hash_passwords(call, entries))
     write = checked(rq.SET_ACL, call.path, await call.run(acl_of(entries)), version)
+    is_recursive = call.query.is_set("recursive")
+    if not is_recursive and (call.query.text("fingerprint") or call.query.is_set("allow_open")):
+        raise BadArgumentsError("fingerprint and allow_open need recursive")
     if call.query.is_set("dry_run"):
         previewed = await preview(call, write)
+        if is_recursive:
+            previewed["descendants"] = await subtree_acl.preview_subtree(call, write)
         return answer({**previewed, "unknown_users": await call.run(_unknown_users(call, write))})
+    if is_recursive:
+        return answer(await subtree_acl.set_subtree(call, write))
     reply, body = await perform(call, write)
     return answer({
         "path": write.path, "revision": reply.revision, "stat": stat_fields(body[0])
@@ -232,6 +240,12 @@ def _unknown_users(call: Call, write: rq.SetAcl) -> Steps[list[str]]:
         yield
     return list(islice(names, UNKNOWN_USERS_MAX))
 
+
+_ACL_PREVIEW: Final = {
+    "lost": PERMISSION_NAMES,
+    "unknown_users": array(TEXT),
+    "descendants": subtree_acl.DESCENDANTS,
+}
 
 ENDPOINTS: Final = (
     Endpoint(
@@ -304,12 +318,22 @@ ENDPOINTS: Final = (
         "/v1/acl/{path}",
         put_acl,
         "Replace a znode's ACL; dry_run only lists the permissions that the caller would lose",
-        obj(_WRITTEN["properties"], {"lost": PERMISSION_NAMES, "unknown_users": array(TEXT)}),
-        query={"version": VERSION, "dry_run": FLAG},
+        {"anyOf": [obj(_WRITTEN["properties"], _ACL_PREVIEW), subtree_acl.APPLIED]},
+        query={
+            "version": VERSION,
+            "dry_run": FLAG,
+            "recursive": FLAG,
+            "fingerprint": TEXT,
+            "allow_open": FLAG,
+        },
         body=obj({"acl": ACL}),
         notes="A `digest` entry has either a name as its `id` and a `password`, or the id"
         " `NAME:HASH` from `coord acl digest`. An id without a valid hash, such as the masked"
         " `NAME:x`, matches no client. A `dry_run` also lists, as `unknown_users`, the `sasl` ids"
-        " that name no user. Only a Kerberos principal can match those.",
+        " that name no user. Only a Kerberos principal can match those.\n\nWith `recursive`, the"
+        " persistent descendants get the ACL too, except those that it would make more open, unless"
+        " you set `allow_open`. First send a `dry_run`, which describes the `descendants`. Then"
+        " pass its `fingerprint`; the status is 412 if the znodes to change have changed. A"
+        " large subtree takes several transactions, children first, and can stop halfway.",
     ),
 )

@@ -1,12 +1,13 @@
-// The dialog that edits an ACL. It asks before widening access or locking the user out. A server dry
-// run detects lockouts.
+// The dialog that edits an ACL. It asks before widening access, locking the user out or leaving
+// descendants more open. Dry runs on the server detect the last two.
 
-import { aclSummary, isMasked, masked, newlyGranted, PERMISSIONS } from "/page/js/acls.js";
+import { aclSummary, isMasked, masked, newlyGranted, OPEN, PERMISSIONS } from "/page/js/acls.js";
 import { app, toast } from "/page/js/app.js";
 import { openDialog, withRemedies } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
 import { namedText } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
+import { descendantsWarning, savedText } from "/page/js/node/acl_descendants.js";
 import { escaped, parentOf, ROOT } from "/page/js/paths.js";
 
 /** `asks` labels the field for the id. A scheme without it has a fixed `id`. */
@@ -19,6 +20,7 @@ const SCHEMES = {
   x509: { label: "Certificate (x509)", asks: "Certificate subject", example: "CN=web" },
 };
 
+const ORDER = "Descendants are changed before this znode, so some may have the new ACL even if it does not.";
 const ENTRIES_MAX = 200;
 const HASHED = /^[^:]+:([\w+/]{27}|[\w+/]{43})=$/;
 
@@ -101,10 +103,12 @@ class AclEditor {
     this.url = `/v1/acl${escaped(path)}`;
     this.list = h("div.acl-entries");
     this.addButton = h("button", { type: "button", onclick: () => this.add() }, icon("plus"), "Add entry");
-    /** The request, as JSON, whose warning the user has accepted. */
+    /** The `body`, as JSON, whose warning the user has accepted, and the `query` of the chosen button. */
     this.accepted = null;
     /** Whether the outcome of a save is unknown. */
     this.isUnconfirmed = false;
+    /** Whether the last save included descendants. */
+    this.wasRecursive = false;
   }
 
   async load(visit) {
@@ -138,22 +142,54 @@ class AclEditor {
     if (!this.entries.length) throw new Error("An ACL needs at least one entry.");
     const body = { acl: this.entries.map((entry, at) => entry.read(at + 1)) };
     const query = { version: this.stat.acl_version };
+    // A choice holds for one attempt, so that a plain Save never changes descendants.
+    const accepted = this.accepted;
+    this.accepted = null;
+    const chosen = accepted?.body === JSON.stringify(body) ? accepted.query : {};
+    this.wasRecursive = Boolean(chosen.recursive);
     try {
       const { lost, stat, unknown_users: unknown } = await app.write("PUT", this.url, { query: { ...query, dry_run: true }, body });
       // A recreated znode counts its ACL versions from 0 again.
       if (stat.created_revision !== this.stat.created_revision) throw this.conflict("Another client has recreated the znode");
-      if (this.accepted !== JSON.stringify(body)) {
+      if (accepted?.body !== JSON.stringify(body)) {
         const [lockout, exposures] = [lockoutWarning(lost), await this.exposures(body.acl)];
         const warnings = [...this.unknownUsers(unknown), ...exposures];
-        if (lockout || warnings.length) throw this.confirmation(lockout, warnings, body);
+        const below = stat.children ? await this.descendants(query, body) : null;
+        if (lockout || warnings.length || below) throw this.confirmation(lockout, warnings, below, body);
       }
-      const saved = await app.write("PUT", this.url, { query, body });
-      toast(`Saved as ACL version ${saved.stat.acl_version}.`);
+      const saved = await app.write("PUT", this.url, { query: { ...query, ...chosen }, body });
+      toast(chosen.recursive ? savedText(saved) : `Saved as ACL version ${saved.stat.acl_version}.`);
     } catch (error) {
       this.isUnconfirmed ||= error.isUnknown;
+      if (error.isUnknown) throw error;
+      if (chosen.recursive && error.status === 412 && error.code !== "bad-version") return this.reviewAgain();
       if (error.isMissing) error.message = "Another client has deleted the znode. Nothing was written.";
       if (error.code !== "bad-version") throw error;
       throw this.conflict(this.isUnconfirmed ? "Your earlier save or another client has changed the ACL" : "Another client has changed the ACL");
+    }
+  }
+
+  /** Shows the warnings anew after the subtree has changed. Saves if none is left. */
+  async reviewAgain() {
+    try {
+      await this.save();
+    } catch (error) {
+      if (!error.isUnknown) error.message = `The descendants have changed meanwhile. ${error.message}`;
+      throw error;
+    }
+  }
+
+  /** Returns a warning if descendants stay more open than the new ACL, unless it only adds access. */
+  async descendants(query, body) {
+    const isRestricting = newlyGranted(this.stored, body.acl).length > 0;
+    if (newlyGranted(OPEN, body.acl).length === 0) return null;
+    if (!isRestricting && newlyGranted(body.acl, this.stored).length) return null;
+    try {
+      const previewed = await app.write("PUT", this.url, { query: { ...query, dry_run: true, recursive: true }, body });
+      return descendantsWarning(previewed.descendants);
+    } catch (problem) {
+      if (![403, 429].includes(problem.status)) throw problem;
+      return { text: `The descendants keep their ACLs, which could not be checked. ${problem.message}`, choices: {} };
     }
   }
 
@@ -169,7 +205,7 @@ class AclEditor {
     const { acl, stat } = await visibleAcl(this.path, visit);
     if (acl === null) return "You may no longer see the ACL.";
     const when = stat.acl_version === this.stat.acl_version ? "still" : "now";
-    return `The ACL is ${when} at version ${stat.acl_version}: ${aclSummary(acl)}.`;
+    return `The ACL is ${when} at version ${stat.acl_version}: ${aclSummary(acl)}.${this.wasRecursive ? ` ${ORDER}` : ""}`;
   }
 
   /** Returns warnings, with remedies, if `acl` grants more than the current or parent ACL. */
@@ -200,14 +236,16 @@ class AclEditor {
     return found;
   }
 
-  confirmation(lockout, warnings, body) {
-    const texts = [...warnings.map(({ text }) => text), lockout, "Nothing has been saved yet."];
+  confirmation(lockout, warnings, below, body) {
+    const texts = [below?.text, ...warnings.map(({ text }) => text), lockout, "Nothing has been saved yet."];
+    const choices = { ...below?.choices, [below ? "Save only this znode" : "Save anyway"]: {} };
+    const accept = (query) => ({ target }) => {
+      this.accepted = { body: JSON.stringify(body), query };
+      target.form.requestSubmit();
+    };
     return withRemedies(texts.filter(Boolean).join(" "), {
       ...Object.assign({}, ...warnings.map(({ remedies }) => remedies)),
-      "Save anyway": ({ target }) => {
-        this.accepted = JSON.stringify(body);
-        target.form.requestSubmit();
-      },
+      ...Object.fromEntries(Object.entries(choices).map(([label, query]) => [label, accept(query)])),
     });
   }
 
@@ -263,7 +301,7 @@ export async function askEditAcl(path, visit, onSaved) {
     body: [
       editor.list,
       h("p", {}, editor.addButton),
-      h("p.muted.small", {}, "Children do not inherit the ACL. Create and delete apply to this znode's children."),
+      h("p.muted.small", {}, "An ACL covers only its own znode. Create and delete apply to this znode's children."),
     ],
     action: "Save",
     entered: () => [...editor.list.querySelectorAll("input, select")].map(({ value, checked }) => [value, checked]),

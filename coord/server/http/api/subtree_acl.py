@@ -1,0 +1,220 @@
+"""Previews and sets the ACL of a whole subtree, as ``coord acl set --recursive`` does.
+
+The server keeps nothing between the two requests. The second one reads the subtree again, and
+writes only if it finds the preview's fingerprint.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, Final
+
+from coord.model import requests as rq
+from coord.model.acl import ADMIN, Acl
+from coord.model.errors import (
+    BadArgumentsError,
+    CompareError,
+    CoordError,
+    LimitError,
+    NoAuthError,
+)
+from coord.model.limits import MIB
+from coord.model.steps import Steps
+from coord.model.types import ReadLevel
+from coord.model.znode import Stat
+from coord.revert.acls import gained
+from coord.revert.revisions import format_spans, spans_of
+from coord.revert.subtree_acl import UNREADABLE, Job, Survey, take_survey
+from coord.revert.writes import is_conflict, reason_of
+from coord.server.http.api.acl_checks import check_write
+from coord.server.http.common.params import refuse_sequence
+from coord.server.http.common.schemas import COUNT, PATH, TEXT, array, obj, with_text
+
+if TYPE_CHECKING:
+    from coord.node.view.views import View
+    from coord.protocol.native.client import Reply
+    from coord.server.http.backend.local_client import Caller
+    from coord.server.http.context.calls import Call
+
+ZNODES_MAX: Final = 10_000
+ENTRIES_MAX: Final = 200
+"""The limit on the new ACL, and on each one in the subtree."""
+SIZE_MAX: Final = 16 * MIB
+"""The limit on the subtree's paths and ACLs together."""
+NAMED_MAX: Final = 20
+_ENTRY_BYTES: Final = 64
+_PAGE_NAMES: Final = 1_000
+_TOO_LARGE: Final = "the subtree or its ACLs are too large; use `coord acl set --recursive`"
+
+
+class _Tree:
+    """Reads and writes with the caller's rights, and limits how much is read."""
+
+    def __init__(self, call: Call, caller: Caller) -> None:
+        self._call, self._caller = call, caller
+        self._znodes = 1
+        self._size = 0
+
+    def full(self, path: str) -> str:
+        return path
+
+    def _count(self, znodes: int, size: int) -> None:
+        self._znodes += znodes
+        self._size += size
+        if self._znodes > ZNODES_MAX or self._size > SIZE_MAX:
+            raise LimitError(_TOO_LARGE)
+
+    async def get_acl(self, path: str) -> tuple[tuple[Acl, ...], Stat]:
+        await self._call.take_turn()
+        entries, stat = (await self._caller.ask(rq.GetAcl(path, int(ReadLevel.STALE)))).body
+        if not isinstance(entries, list) or len(entries) > ENTRIES_MAX:
+            raise LimitError(_TOO_LARGE)
+        acl = tuple(Acl(*it) for it in entries)
+        self._count(0, sum(len(it.id) + _ENTRY_BYTES for it in acl))
+        return acl, Stat.unpack(stat)
+
+    async def children(self, path: str) -> list[str]:
+        names: list[str] = []
+
+        def next_page(view: View) -> Steps[tuple[list[str], bytes, bool]]:
+            return view.children(path, names[-1] if names else "", _PAGE_NAMES)
+
+        has_more = True
+        while has_more:
+            await self._call.take_turn()
+            page, _, has_more = await self._call.read(self._caller, next_page)
+            self._count(len(page), len(page) * len(path) + sum(map(len, page)))
+            names += page
+        return names
+
+    async def exists(self, path: str) -> bool:
+        await self._call.take_turn()
+        return self._call.view(self._caller).exists(path)
+
+    async def lacks_admin(self, path: str) -> bool | None:
+        if not await self.exists(path):
+            return None
+        return not await self._call.read(self._caller, lambda view: view.permissions(path)) & ADMIN
+
+    async def write(self, request: rq.Multi) -> Reply:
+        await self._call.take_turn()
+        return await self._caller.write_one(request)
+
+
+@dataclass(slots=True)
+class _Plan:
+    """A survey, and how the descendants in it compare with the new ACL."""
+
+    survey: Survey
+    more_open: list[str] = field(default_factory=list)
+    opened: list[str] = field(default_factory=list)
+    unchangeable: list[str] = field(default_factory=list)
+    fingerprint: str = ""
+
+
+def _compare(root: str, acl: tuple[Acl, ...], survey: Survey) -> Steps[_Plan]:
+    plan, digest = _Plan(survey), sha256(repr(acl).encode())
+    for path, (own, stat) in sorted((survey.changed | survey.unchangeable).items()):
+        yield
+        is_changed = path in survey.changed
+        if is_changed:
+            digest.update(repr((path, stat.czxid, stat.aversion)).encode())
+        if path == root:
+            continue
+        if gained(own, acl):
+            plan.more_open.append(path)
+            if not is_changed:
+                plan.unchangeable.append(path)
+        if is_changed and gained(acl, own):
+            plan.opened.append(path)
+    plan.fingerprint = digest.hexdigest()
+    return plan
+
+
+async def _plan(call: Call, caller: Caller, write: rq.SetAcl) -> tuple[tuple[Acl, ...], _Plan]:
+    """Return the ACL as it will be stored, and the plan. Raises CoordError."""
+    checked = await check_write(call, caller, write)
+    if len(checked.acl) > ENTRIES_MAX:
+        raise LimitError(_TOO_LARGE)
+    survey = await take_survey(_Tree(call, caller), write.path, [checked.acl])
+    if write.path in survey.skipped_for(UNREADABLE):
+        raise NoAuthError(f"you may not list the children of {write.path}")
+    return checked.acl, await call.run(_compare(write.path, checked.acl, survey))
+
+
+def _some(paths: list[str]) -> dict[str, Any]:
+    return {"count": len(paths), "paths": paths[:NAMED_MAX]}
+
+
+async def preview_subtree(call: Call, write: rq.SetAcl) -> dict[str, Any]:
+    async with call.services.long_work, call.caller() as caller:
+        _, plan = await _plan(call, caller, write)
+    changed, opened = plan.survey.changed, set(plan.opened)
+    return {
+        "fingerprint": plan.fingerprint,
+        "more_open": _some(plan.more_open),
+        "restricted": _some(sorted(changed.keys() - opened - {write.path})),
+        "opened": _some(plan.opened),
+        "unchangeable": _some(plan.unchangeable),
+        "unreadable": _some(plan.survey.skipped_for(UNREADABLE)),
+    }
+
+
+async def set_subtree(call: Call, write: rq.SetAcl) -> dict[str, Any]:
+    """Raises CoordError, which is not ``definite`` if some ACLs have been set."""
+    refuse_sequence(call.request, "a recursive ACL change")
+    previewed, may_open = call.query.text("fingerprint"), call.query.is_set("allow_open")
+    if not previewed:
+        raise BadArgumentsError("recursive needs the fingerprint from a dry_run")
+    async with call.services.long_work, call.caller() as caller:
+        acl, plan = await _plan(call, caller, write)
+        if plan.fingerprint != previewed:
+            raise CompareError(f"nothing was changed: {write.path} has changed since the dry_run")
+        kept = set() if may_open else set(plan.opened)
+        job = Job(acl, {path: it for path, it in plan.survey.changed.items() if path not in kept})
+        try:
+            await job.run(_Tree(call, caller))
+        except CoordError as error:
+            raise _failure(job, error) from error
+    return {
+        "path": write.path,
+        "changed": job.count,
+        "revisions": format_spans(spans_of(job.written)),
+        "new_children": _some(job.busy),
+    }
+
+
+def _failure(job: Job, error: CoordError) -> CoordError:
+    if not job.written and is_conflict(error):
+        return CompareError(f"nothing was changed: {reason_of(error)}")
+    failure = copy(error)  # Other requests may share this error object.
+    if job.written:
+        spans = format_spans(spans_of(job.written))
+        failure.args = (
+            f"stopped after setting {job.count:,} ACLs in revisions {spans}: {reason_of(error)}",
+        )
+        failure.definite = False
+    return failure
+
+
+_SOME: Final = obj({"count": COUNT, "paths": array(PATH)})
+DESCENDANTS: Final = obj({
+    "fingerprint": TEXT,
+    "more_open": with_text(_SOME, "Descendants whose ACL grants what the new one does not"),
+    "restricted": with_text(_SOME, "Descendants that get the new ACL, and become no more open"),
+    "opened": with_text(
+        _SOME, "Descendants that the new ACL would open. They get it only with `allow_open`"
+    ),
+    "unchangeable": with_text(
+        _SOME, "Those in `more_open` that are ephemeral, or on which you lack the admin permission"
+    ),
+    "unreadable": with_text(_SOME, "Descendants that you may not read. Their subtrees are skipped"),
+})  # fmt: skip
+APPLIED: Final = obj({
+    "path": PATH,
+    "changed": COUNT,
+    "revisions": with_text(TEXT, "The revisions written, which a revert can undo"),
+    "new_children": with_text(_SOME, "Znodes that gained children during the change"),
+})  # fmt: skip

@@ -1,0 +1,90 @@
+"""Edit ACL says how many descendants stay more open, and can protect them too."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.acl import ALL, OPEN, READ, Acl
+from coord_client import digest_id
+from coord_client.sync import connect
+from tests.server.http.ui.browser.signing_in import sign_in
+
+ANNS = (Acl(ALL, "digest", digest_id("ann", "secret")),)
+NEW = (*ANNS, Acl(READ, "ip", "10.0.0.0/8"))
+
+
+@pytest.fixture(scope="module")
+def ann(cluster):
+    with connect(cluster.hosts, auth=[("digest", "ann:secret")]) as client:
+        yield client
+
+
+def press(within, name):
+    within.get_by_role("button", name=name, exact=True).click()
+
+
+@pytest.fixture
+def protect(new_tab, ann):
+    """Creates a subtree with two public znodes and a secret, and tries to give its root NEW."""
+
+    def protect(root):
+        for path in (root, f"{root}/db", f"{root}/db/host"):
+            ann.create(path)
+        ann.create(f"{root}/key", acl=ANNS)
+        page = new_tab(errors_allowed=True).open(f"#/tree{root}?tab=access")
+        sign_in(page)
+        press(page, "Edit ACL")
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_label("Scheme").select_option("auth")
+        press(dialog, "Add entry")
+        dialog.get_by_label("Scheme").last.select_option("ip")
+        dialog.get_by_role("textbox", name="Address or network").fill("10.0.0.0/8")
+        press(dialog, "Save")
+        dialog.get_by_text("2 descendants stay more open").wait_for()
+        return page, dialog
+
+    return protect
+
+
+def acls(client, root):
+    return [tuple(client.get_acl(root + it)[0]) for it in ("", "/db", "/db/host", "/key")]
+
+
+@pytest.mark.parametrize(
+    ("root", "button", "expected"),
+    [
+        ("/sub-one", "Save only this znode", [NEW, OPEN, OPEN, ANNS]),
+        ("/sub-all", "Apply to 3 descendants, and open 1", [NEW] * 4),
+    ],
+)
+def test_each_button_changes_the_znodes_that_it_names(protect, ann, root, button, expected):
+    _, dialog = protect(root)
+    dialog.get_by_text(f"new access to {root}/key").wait_for()
+    assert acls(ann, root) == [OPEN, OPEN, OPEN, ANNS]
+    press(dialog, button)
+    dialog.wait_for(state="detached")
+    assert acls(ann, root) == expected
+
+
+def test_a_descendant_that_was_added_meanwhile_is_shown_before_it_is_protected(protect, ann):
+    page, dialog = protect("/sub-late")
+    ann.create("/sub-late/new")
+    press(dialog, "Also protect 2 descendants, and open none")
+    dialog.get_by_text("have changed meanwhile. 3 descendants stay more open").wait_for()
+    assert acls(ann, "/sub-late") == [OPEN, OPEN, OPEN, ANNS]
+    press(dialog, "Also protect 3 descendants, and open none")
+    page.get_by_text("Saved the ACL of 4 znodes.").wait_for()
+    assert acls(ann, "/sub-late") == [NEW, NEW, NEW, ANNS]
+
+
+def test_a_lost_reply_is_reported_as_an_unknown_outcome(protect):
+    page, dialog = protect("/sub-lost")
+
+    def lose(route):
+        route.fetch()
+        route.abort()
+
+    page.route("**/v1/acl/sub-lost?*fingerprint*", lose)
+    press(dialog, "Also protect 2 descendants, and open none")
+    dialog.get_by_text("The ACL is now at version 1").wait_for()
+    dialog.get_by_text("Descendants are changed before this znode").wait_for()
