@@ -15,8 +15,9 @@ from coord.agent.render import task
 from coord.agent.supervisor import NamedTask, Supervisor
 from coord.agent.tasks import Report, Task
 from coord.cli.agent.config import load
+from coord.model.acl import ALL
 from coord.model.errors import ConfigError, ConnectionLostError
-from coord_client import connect
+from coord_client import Acl, connect, digest_id
 from coord_client.discovery import Service
 from tests.support.rendering import Renderer, wait_until
 
@@ -55,6 +56,19 @@ async def test_the_file_is_updated_when_a_znode_that_the_template_reads_changes(
         await client.delete("/b/y")
         await renderer.wait_text("z=4 ")
     assert not renderer.said("not_rendered")
+
+
+async def test_an_unreadable_child_is_not_taken_for_a_deleted_one(client, dest):
+    text = "{% for name in children('/c') %}{{ get('/c/' ~ name) }}{% endfor %}"
+    await client.create("/c/a", b"1", make_parents=True)
+    async with Renderer(client, dest, text) as renderer:
+        await renderer.wait_text("1")
+        await client.create("/c/key", b"2", acl=[Acl(ALL, "digest", digest_id("ops", "x"))])
+        await client.set("/c/a", b"3")
+        await renderer.wait_said("not_rendered")
+        assert dest.read_text() == "1"
+        await client.delete("/c/key")
+        await renderer.wait_text("3")
 
 
 async def test_a_template_that_lists_all_services_tracks_their_healthy_instances(client, dest):
