@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, Acl
+from coord.model.acl_advice import explained
 from coord.model.acl_validation import resolve_acl_in_steps
 from coord.model.authorization import Who
 from coord.model.errors import BadVersionError, InvalidAclError, NoAuthError
@@ -74,7 +75,7 @@ async def check_write(call: Call, caller: Caller, write: rq.SetAcl) -> Checked:
     reply = await caller.ask(rq.GetAcl(path, int(ReadLevel.LINEARIZABLE)))
     permissions = await current_permissions(call, caller, path)
     if "admin" not in permissions:
-        raise NoAuthError(f"the ACL of {path} does not allow this")
+        raise explained(write, NoAuthError(f"the ACL of {path} does not allow this"))
     stat = reply.body[1]
     version = Stat.unpack(stat).aversion
     if write.version not in (-1, version):
