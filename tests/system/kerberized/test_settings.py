@@ -92,7 +92,11 @@ def test_kerberos_settings_are_translated_from_zoo_cfg():
     properties.load(text, "zoo.cfg")
     made = translate(properties, Local(None, "/data", keytab="/keytab"))
     auth = {key: value for key, value in made.settings.items() if key.startswith("auth.")}
-    assert auth == {"auth.keytab": "/keytab", "auth.kerberos_remove_host": True}
+    assert auth == {
+        "auth.keytab": "/keytab",
+        "auth.kerberos_remove_host": True,
+        "auth.kerberos_require_account": False,
+    }
     assert "exact word true" in made.omitted["kerberos.removeRealmFromPrincipal"]
     assert any("--jaas" in note for note in translate(properties, Local(None, "/data")).notes)
 
@@ -125,7 +129,7 @@ def test_native_token_is_accepted_up_to_token_bytes_max():
             lengths.append(len(token))
             return Step(name="ann")
 
-    peer = Single(kerberos=Acceptor()).client()
+    peer = Single(kerberos=Acceptor(), kerberos_require_account=False).client()
     assert peer.call(Auth("kerberos", bytes(TOKEN_BYTES_MAX))).code == 0
     assert peer.call(Auth("kerberos", bytes(TOKEN_BYTES_MAX + 1))).code == AuthFailedError.code
     assert lengths == [TOKEN_BYTES_MAX]
