@@ -72,6 +72,8 @@ x-settings: &settings
   COORD_NODE_HTTP_TRUSTED: "172.16.0.0/12,192.168.0.0/16"
   # Curator would replace its connect string with node1:2181 and so on, which the host cannot resolve.
   COORD_ZOOKEEPER_PUBLISH_ADDRESSES: "false"
+  # Commands run with `docker compose exec` connect to this socket, which makes them operators.
+  COORD_LOCAL_SOCKET: /tmp/coord.sock
   # Superuser for administration from the host: the output of `coord acl digest USER`.
   COORD_ZOOKEEPER_SUPER_DIGEST: "${COORD_SUPER_DIGEST:-}"
 

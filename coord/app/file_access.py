@@ -104,6 +104,7 @@ def _paths(config: Config, *, is_written: bool) -> dict[Path, list[str]]:
     found: dict[Path, list[str]] = {}
     for key, option in OPTIONS.items():
         is_unused = key.startswith("tls.") and not config.tls.is_enabled
+        is_unused |= key == "local.socket" and not config.local.chosen_socket
         is_wanted = option.is_path and option.is_written == is_written and key != "node.dir"
         if is_wanted and config.plain[key] and not is_unused:
             found.setdefault(Path(config.plain[key]).absolute(), []).append(key)

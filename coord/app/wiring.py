@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import coord
+from coord.app.local_socket import default_path
 from coord.app.parts import NodeLoop, Parts
 from coord.app.waiting import INSTANCE
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
+from coord.config.values import AUTO_SOCKET
 from coord.health.reports import NetworkStatus
 from coord.health.server_network import Contact, ServerNetwork
 from coord.model.causes import Cause
@@ -287,6 +289,11 @@ def with_secrets(config: Config) -> Config:
     return replace(config, zookeeper=replace(config.zookeeper, super_digest=digest))
 
 
+def _socket_path(config: Config) -> str:
+    is_default = config.local.socket == AUTO_SOCKET
+    return str(default_path(config.node.dir)) if is_default else config.local.socket
+
+
 def settings_of(config: Config, store: MemberStore) -> NodeSettings:
     return NodeSettings(
         raft_config(config, store),
@@ -308,7 +315,9 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         read_only=config.zookeeper.read_only,
         linearizable_reads=config.zookeeper.linearizable_reads,
         auth_required=config.auth.required,
-        trust_loopback=config.local.trust_loopback,
+        trust_loopback=config.local.trust_loopback == "true",
+        loopback_passwords=config.local.trust_loopback != "false",
+        local_socket=_socket_path(config),
         stop_notice=config.local.stop_notice,
         kerberos=make_kerberos(config),
         kerberos_remove_realm=config.auth.kerberos_remove_realm,

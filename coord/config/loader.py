@@ -11,7 +11,7 @@ from typing import Any, Final
 from coord.config.memory import lowered_defaults
 from coord.config.options import OPTIONS
 from coord.config.parsers import show_bytes
-from coord.config.values import SECTIONS, Config
+from coord.config.values import AUTO_SOCKET, SECTIONS, Config
 from coord.model import variables
 from coord.model.errors import ConfigError
 from coord.model.networks import is_everywhere
@@ -276,12 +276,13 @@ def _broken_relations(values: Mapping[str, Any]) -> list[str]:
 
 
 def _misplaced_socket(socket: str, data: Path) -> list[str]:
-    """Require the socket to be outside the data directory, because many tools cannot copy a socket
-    and a restore needs an empty directory."""
+    """Require a chosen socket to be outside the data directory. It stays when the server stops, but
+    many tools cannot copy a socket, and a restore needs an empty directory."""
     path = Path(socket)
-    if not socket or (path.is_absolute() and not path.is_relative_to(data.absolute())):
+    is_outside = path.is_absolute() and not path.is_relative_to(data.absolute())
+    if is_outside or socket in {"", AUTO_SOCKET}:
         return []
-    return [f"local.socket ({socket}) must be an absolute path outside node.dir"]
+    return [f"local.socket ({socket}) must be auto, or an absolute path outside node.dir"]
 
 
 def _tls_mode(values: Mapping[str, Any], listener: str) -> str:

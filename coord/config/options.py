@@ -7,6 +7,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final
 
 from coord.config import parsers
+from coord.config.values import AUTO_SOCKET
 from coord.model import kerberos, limits
 from coord.model.acl import DIGEST_ALGORITHMS
 from coord.model.limits import KIB, MIB
@@ -153,7 +154,7 @@ _ALL: Final = (
         parsers.networks,
         (),
         "Networks that may send passwords over plain HTTP, such as that of a TLS proxy. Loopback"
-        " counts too, with local.trust_loopback. Example: 172.16.0.0/12.",
+        " may too, unless local.trust_loopback is false. Example: 172.16.0.0/12.",
         ",".join,
         must_be_equal=False,
     ),
@@ -369,23 +370,25 @@ _ALL: Final = (
     ),
     Option(
         "local.trust_loopback",
-        parsers.switch,
-        True,
-        "Assume that a client with a loopback address is on this host, so that it may be an"
-        " operator and send passwords over plain HTTP. Turn it off behind a local proxy.",
-        _show_switch,
+        _switch_or_auto,
+        "auto",
+        "What a client with a loopback address may do. auto: send passwords over plain HTTP. true:"
+        " also act as an operator without a login, and as a trusted HTTP proxy. false: none of"
+        " these.",
         must_be_equal=True,
-        advice="Also turn it off if you do not trust all users of the host.",
+        advice="With `true`, every process on the host and every client of a local proxy can read"
+        " all data, unless a superuser or `auth.required` is set.",
     ),
     Option(
         "local.socket",
         parsers.optional_path,
-        "",
-        "Also serve clients on this Unix socket. Only the server's user can connect, and is an"
-        " operator without a login. Empty disables it.",
+        AUTO_SOCKET,
+        "Also serve clients on this Unix socket. Only root and the server's user can connect, and"
+        " they are operators without a login. auto: coord.sock in node.dir. Empty disables it.",
         must_be_equal=False,
         is_written=True,
-        advice="The path must be absolute, and outside node.dir.",
+        advice="A path must be absolute, and outside node.dir. If the socket cannot be created, the"
+        " server exits, except with `auto`, where it logs a warning and runs without one.",
     ),
     Option(
         "audit.file",

@@ -6,9 +6,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from coord.config.parsers import InitialMember
+
+AUTO_SOCKET: Final = "auto"
+"""The value of ``local.socket`` that puts the socket in the data directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,17 +87,23 @@ class AuthSection:
 
 @dataclass(frozen=True, slots=True)
 class LocalSection:
-    """How the server recognizes a client on its own host. An empty ``socket`` disables the Unix
-    socket."""
+    """How the server recognizes a client on its own host."""
 
-    trust_loopback: bool
+    trust_loopback: str
+    """One of "true", "false" and "auto"."""
     socket: str
+    """A path, AUTO_SOCKET, or "" for no Unix socket."""
+
+    @property
+    def chosen_socket(self) -> str:
+        """The socket's path if the settings name one, and otherwise ""."""
+        return "" if self.socket == AUTO_SOCKET else self.socket
 
     @property
     def stop_notice(self) -> Path | None:
         """The file that a Kubernetes preStop hook creates to make the server unready, or None
-        without a socket. Released Helm charts use this name."""
-        return Path(f"{self.socket}.stopping") if self.socket else None
+        without a chosen socket. Released Helm charts use this name."""
+        return Path(f"{self.socket}.stopping") if self.chosen_socket else None
 
 
 @dataclass(frozen=True, slots=True)

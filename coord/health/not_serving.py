@@ -41,7 +41,7 @@ def unreachable(views: Sequence[NodeView]) -> Diagnosis:
         advice = ("check the TLS options: see docs/operations/tls.md",)
     elif Cause.NO_USERS in causes:
         headline = "the servers require a login, but no user exists"
-        advice = (FIRST_USER,)
+        advice = (f"{FIRST_USER} through one server's local socket",)
     elif Cause.LOGIN_REQUIRED in causes:
         headline = "the servers require a login"
         advice = ("log in with --auth-user, --auth-file or COORD_AUTH",)

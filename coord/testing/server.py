@@ -95,7 +95,9 @@ class Server:
         )
         raft = RaftConfig(store.node_id, store.incarnation)
         self.node = Node(
-            NodeSettings(raft, feature_level=FEATURE_LEVEL, version=coord.__version__),
+            NodeSettings(
+                raft, feature_level=FEATURE_LEVEL, version=coord.__version__, trust_loopback=True
+            ),
             store,
             _Clock(),
             process,

@@ -16,7 +16,7 @@ UNIT = (Path(__file__).parents[2] / "deploy/systemd/coord-backup.service").read_
 
 @pytest.mark.integration
 def test_the_backup_needs_no_credentials_and_a_failed_run_deletes_no_backup(tmp_path):
-    backups, server = tmp_path / "backups", ServedNode(1, tmp_path / "data")
+    backups, server = tmp_path / "backups", ServedNode(1, tmp_path / "data", trusts_loopback=False)
     state = "/var/lib/" + re.search(r"StateDirectory=(.+)", UNIT)[1]
     words = re.search(r"ExecStart=\S+ (.+) \$OPTIONS", UNIT)[1].replace(state, str(backups)).split()
     run_coord("certs", "init", "--dir", tmp_path / "certs", "--server", f"1={HOST}")
@@ -28,7 +28,6 @@ def test_the_backup_needs_no_credentials_and_a_failed_run_deletes_no_backup(tmp_
         settings = {
             "COORD_TLS_DIR": str(tmp_path / "certs/server-1"),
             "COORD_AUTH_REQUIRED": "true",
-            "COORD_LOCAL_TRUST_LOOPBACK": "false",
             "COORD_LOCAL_SOCKET": f"{run}/coord.sock",
         }
         server.start(f"1={server.peer}", environment=settings)

@@ -14,7 +14,7 @@ from itertools import count
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from coord.model import kerberos
-from coord.model.authorization import LOGIN_REQUIRED, NO_USERS
+from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.causes import MAY_BE_FULL, Cause, Fault
 from coord.model.errors import (
     AuthFailedError,
@@ -238,8 +238,7 @@ def _login_error(status: dict[str, Any]) -> NoAuthError:
         return NoAuthError("it has no data yet, so it cannot check a login").because(Cause.OTHER)
     refusal = Fault.read(status["refusal"], status["refusal_cause"])
     if refusal.cause is Cause.NO_USERS:
-        # Omit the server's advice, which ``coord status`` prints once for all servers.
-        return NoAuthError(NO_USERS).because(Cause.NO_USERS)
+        return NoAuthError(refusal.text).because(Cause.NO_USERS)
     if status.get("certificate"):
         return NoAuthError(refusal.text).because(Cause.CERTIFICATE_WITHOUT_USER)
     return NoAuthError(LOGIN_REQUIRED).because(Cause.LOGIN_REQUIRED)

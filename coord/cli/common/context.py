@@ -88,7 +88,8 @@ class _HostsOption(CommonOption):
     socket support also read it and would fail."""
 
     def get_default(self, ctx: click.Context, call: bool = True) -> Any:
-        if path := os.environ.get("COORD_LOCAL_SOCKET"):
+        # The value "auto" names no path, because only the server knows its data directory.
+        if (path := os.environ.get("COORD_LOCAL_SOCKET", "")) not in {"", "auto"}:
             return SOCKET_PREFIX + os.path.expanduser(path)  # noqa: PTH111
         return super().get_default(ctx, call)
 

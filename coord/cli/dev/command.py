@@ -22,7 +22,7 @@ from coord.cli.dev import certificates
 from coord.cli.dev.control import served
 from coord.cli.dev.layout import CLIENT, NODES_MAX, OBSERVERS_MAX, TLS_PORT_OFFSET, Layout
 from coord.cli.dev.nodes import start_command, stop_command
-from coord.cli.dev.settings import check_settings
+from coord.cli.dev.settings import with_checked_settings
 from coord.cli.dev.supervisor import READY_WITHIN_S, Supervisor
 from coord.model.error_text import needs_extra
 from coord.model.errors import ConfigError
@@ -98,7 +98,7 @@ def dev_command(
     if importlib.util.find_spec("lmdb") is None:
         raise ConfigError(needs_extra("'coord dev'", "server"))
     layout = replace(Layout.of(directory, port, nodes, settings, observers), tls=tls)
-    check_settings(layout)
+    layout = with_checked_settings(layout)
     layout.prepare()
     layout.check_ports()
     if tls:

@@ -77,8 +77,8 @@ def run_command(
     chart's bootstrap values say so.
     """
     config = config_of(serve_command.make_context("serve", list(serve_options)).params)
-    if not config.local.socket:
-        raise ConfigError("coord pod needs local.socket: set it, or set the chart's managed=false")
+    if not config.local.chosen_socket:
+        raise ConfigError("coord pod needs a path in local.socket, or the chart's managed=false")
     logs.set_up(config.node.id, config.log.format, config.log.level)
     server, api = (
         Server(config, serve_options),

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from coord.app import local_socket
 from coord.cli.cluster import status
 from coord.cli.common import context, exits, output
 from coord.cli.common.arguments import stopped_directory_option
@@ -80,6 +81,7 @@ def repair_command(
         if needed and not only_check:
             if found.lost_because and not force:
                 _require_peers(target, found)
+            local_socket.remove_from(directory)
             destination = doctor.clear(found)
     _show(target, directory, found, destination)
     if needed and only_check:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from coord.app import local_socket
 from coord.cli.common import output
 from coord.cli.common.arguments import stopped_directory_option
 from coord.store.datadir import aside
@@ -33,6 +34,7 @@ def set_aside_command(directory: Path, *, as_json: bool) -> None:
     """
     click.get_current_context().find_root().meta["coord.json"] = as_json
     with aside.changing(directory, strict=True):
+        local_socket.remove_from(directory)
         place = aside.set_aside(directory)
     if as_json:
         output.json_line({"directory": str(directory), **quarantine_fields(directory, place)})

@@ -10,8 +10,7 @@ from coord.config.zookeeper.properties import Properties
 SCHEMES_KEY: Final = "enforce.auth.schemes"
 ADMIT_ALL: Final = (
     "set `required = false` under [auth] in every server's file before the cutover. Clients"
-    " without a login are then admitted too, also over HTTP, and only ACLs and TLS restrict them."
-    " Unless you configure a superuser, processes on a server's host become operators"
+    " without a login are then admitted too, also over HTTP, and only ACLs and TLS restrict them"
 )
 """Advice on how to admit clients that have no account, with the risks."""
 _CLIENTS: Final = {

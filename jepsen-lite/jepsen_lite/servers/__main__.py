@@ -20,6 +20,8 @@ from jepsen_lite.servers.clock import MovableClock
 from jepsen_lite.servers.control import ClockControl
 
 CLOCK_VARIABLE = "JEPSEN_LITE_CLOCK"
+_DEFAULTS = {"COORD_LOCAL_TRUST_LOOPBACK": "true", "COORD_LOCAL_SOCKET": ""}
+"""jepsen-lite administers its servers through loopback, and keeps only regular files of a run."""
 _PR_SET_PDEATHSIG = 1
 
 
@@ -39,7 +41,7 @@ def main(arguments: list[str]) -> int:
     if socket_path:
         ClockControl(clock, Path(socket_path))
     try:
-        return run(configuration.load(flags, os.environ, None), Parts(clock=clock))
+        return run(configuration.load(flags, _DEFAULTS | os.environ, None), Parts(clock=clock))
     except (ConfigError, StorageError) as error:
         sys.stderr.write(f"jepsen-lite server: {error}\n")
         return exit_code_of(error)

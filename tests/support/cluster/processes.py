@@ -94,9 +94,14 @@ class NotReadyError(AssertionError):
 
 
 class ServedNode:
-    """One node: its addresses, its directory, and its process while it runs."""
+    """One node: its addresses, its directory, and its process while it runs.
 
-    def __init__(self, node: int, directory: Path) -> None:
+    With ``trusts_loopback``, its anonymous clients are operators. Without, it has the default
+    settings, and operators connect to ``socket``.
+    """
+
+    def __init__(self, node: int, directory: Path, *, trusts_loopback: bool = True) -> None:
+        self._settings = {"COORD_LOCAL_TRUST_LOOPBACK": "true"} if trusts_loopback else {}
         self.id = node
         self.directory = directory
         self.client = self.peer = ""
@@ -108,6 +113,11 @@ class ServedNode:
     def address(self) -> tuple[str, int]:
         """The client address in the form that sockets take."""
         return HOST, int(self.client.rpartition(":")[2])
+
+    @property
+    def socket(self) -> str:
+        """The connect string of the default local socket."""
+        return f"unix:{self.directory}/coord.sock"
 
     def move(self) -> None:
         """Choose new addresses for the next start."""
@@ -126,9 +136,10 @@ class ServedNode:
     ) -> None:
         """Start the process without waiting for it."""
         assert self.process is None
+        environment = {**self._settings, **(environment or {})}
         if sys.platform == "win32":
             command = self.command(initial, *more)
-            self.process = remote.RemoteProcess(command, self.log_file, environment or {})
+            self.process = remote.RemoteProcess(command, self.log_file, environment)
             return
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
@@ -136,7 +147,7 @@ class ServedNode:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                env={**os.environ, **(environment or {})},
+                env={**os.environ, **environment},
                 pass_fds=pass_fds,
             )
 
@@ -195,8 +206,11 @@ class ServedNode:
 class Cluster:
     """Nodes 1…n that name each other as initial members."""
 
-    def __init__(self, directory: Path, count: int = 3) -> None:
-        self.nodes = {n: ServedNode(n, directory / f"node-{n}") for n in range(1, count + 1)}
+    def __init__(self, directory: Path, count: int = 3, *, trusts_loopback: bool = True) -> None:
+        self.nodes = {
+            n: ServedNode(n, directory / f"node-{n}", trusts_loopback=trusts_loopback)
+            for n in range(1, count + 1)
+        }
         self._initial_members = tuple(self.nodes.values())
 
     @property

@@ -207,7 +207,9 @@ class Moved:
         store.attach(self.hands.call_soon, self.hands)
         self.store = store
         self.node = Node(
-            NodeSettings(RaftConfig(NodeId(1), store.incarnation), **settings),
+            NodeSettings(
+                RaftConfig(NodeId(1), store.incarnation), **{"trust_loopback": True, **settings}
+            ),
             store,
             self.hands,
             self.hands,

@@ -49,7 +49,9 @@ class Server(NoHost):
         store.attach(hands.call_soon, self)
         config = RaftConfig(self.id, store.incarnation)
         self.node = Node(
-            NodeSettings(config, feature_level=self._trio.level, **settings),
+            NodeSettings(
+                config, feature_level=self._trio.level, **{"trust_loopback": True, **settings}
+            ),
             store,
             hands,
             hands,

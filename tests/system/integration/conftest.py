@@ -21,11 +21,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture
 def make_cluster(tmp_path: Path) -> Iterator[MakeCluster]:
-    """Makes clusters of a given size; none outlives the test."""
+    """Makes clusters of a given size with the default settings; none outlives the test."""
     made: list[Cluster] = []
 
     def make(count: int) -> Cluster:
-        made.append(Cluster(tmp_path, count))
+        made.append(Cluster(tmp_path, count, trusts_loopback=False))
         return made[-1]
 
     yield make

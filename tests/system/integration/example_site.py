@@ -107,7 +107,7 @@ class Server(ServedNode):
     """A server that is started as the systemd unit does it."""
 
     def __init__(self, host):
-        super().__init__(host.id, host.path("/var/lib/coord"))
+        super().__init__(host.id, host.path("/var/lib/coord"), trusts_loopback=False)
         self.host = host
 
     def command(self, _initial, *_more):

@@ -30,7 +30,7 @@ async def test_sigterm_during_logins_and_scrapes_exits_with_0_and_no_http_errors
     """A password hash that finishes during shutdown must not be a fatal error, which would make the
     next start rebuild the tree. HTTP requests must not read the closed store and get status 500.
     """
-    node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
+    node, http = ServedNode(1, tmp_path / "node", trusts_loopback=False), f"{HOST}:{free_port()}"
     node.start(initial_members([node]), "--set", f"node.http={http}")
     try:
         node.wait_ready()

@@ -115,7 +115,7 @@ async def test_wiped_server_rejoins_under_its_id_and_counts_towards_the_quorum(
 async def test_a_new_node_is_added_and_promoted(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(3)
     cluster.start()
-    newcomer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4")
+    newcomer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4", trusts_loopback=False)
     newcomer.start(cluster.initial)
     async with to(cluster, 1, 2, 3) as client:
         await client.create("/a", b"before it came")

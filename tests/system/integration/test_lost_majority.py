@@ -50,7 +50,9 @@ async def _grow(cluster, directory, *numbers):
     """Bootstrap, then add servers that no cluster.initial names."""
     cluster.start()
     for number in numbers:
-        cluster.nodes[number] = ServedNode(number, directory / f"node-{number}")
+        cluster.nodes[number] = ServedNode(
+            number, directory / f"node-{number}", trusts_loopback=False
+        )
         cluster[number].start(cluster.initial, "--join")
     await _add(cluster, 1, *numbers)
 

@@ -50,7 +50,7 @@ def test_directory_in_use_exits_with_75_and_names_the_process(
 ) -> None:
     single.start()
     pid = single[1].process.pid if single[1].process else 0
-    second = Cluster(tmp_path / "second", 1)
+    second = Cluster(tmp_path / "second", 1, trusts_loopback=False)
     second[1].directory = single[1].directory
     second[1].log_file = tmp_path / "second.log"
     code, said = refused(second)

@@ -47,7 +47,7 @@ def coord(node, *arguments):
 async def test_observer_serves_clients_and_votes_only_when_promoted(make_cluster, tmp_path):
     """It stays an observer through a leader kill, a pause, a snapshot transfer and a wiped disk."""
     cluster = make_cluster(3)
-    observer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4")
+    observer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4", trusts_loopback=False)
     for node in cluster.nodes.values():
         node.start(cluster.initial, *SMALL_LOG, *(["--observer"] if node is observer else []))
     await asyncio.to_thread(lambda: [node.wait_ready() for node in cluster.nodes.values()])

@@ -19,7 +19,10 @@ async def test_server_of_another_cluster_is_not_admitted_but_a_replacement_is(
     production.start()
     dead = production[2]
     dead.kill()
-    staging = [ServedNode(number, tmp_path / f"staging-{number}") for number in (1, 2, 3)]
+    staging = [
+        ServedNode(number, tmp_path / f"staging-{number}", trusts_loopback=False)
+        for number in (1, 2, 3)
+    ]
     stranger = production.nodes[2] = staging[1]
     stranger.peer = dead.peer
 

@@ -34,7 +34,7 @@ class Scene:
 
     def __init__(self, directory):
         self.directory = directory
-        self.node = ServedNode(1, directory / "data")
+        self.node = ServedNode(1, directory / "data", trusts_loopback=False)
         self.http_address = (HOST, free_port())
         self.seen = []
         self.environment = {

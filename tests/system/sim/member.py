@@ -266,6 +266,7 @@ class Member:
             raft,
             feature_level=self.version,
             hold=cluster.plan.holds,
+            trust_loopback=True,
             read_only=cluster.plan.read_only,
             linearizable_reads=cluster.plan.linearizable_reads,
         )

@@ -19,8 +19,8 @@ class NotSecureError(NoAuthError):
 
     def __init__(self) -> None:
         super().__init__(
-            "passwords and tokens require TLS, a network in node.http_trusted, or loopback with"
-            " local.trust_loopback"
+            "passwords and tokens require TLS, a network in node.http_trusted, or loopback unless"
+            " local.trust_loopback is false"
         )
 
 

@@ -10,6 +10,7 @@ from aiohttp import web
 from coord.model.networks import contains, ip_of, is_loopback
 from coord.server.http.common.params import address_of
 
+LOOPBACK_NETWORKS: Final = ("127.0.0.0/8", "::1")
 _PROXY_HEADERS: Final = ("x-forwarded-", "x-real-ip", "forwarded", "via")
 """The name prefixes of headers that proxies add."""
 
@@ -20,7 +21,8 @@ def is_proxied(request: web.Request) -> bool:
 
 
 class Trust:
-    """The networks from which passwords may be sent without TLS."""
+    """The networks from which passwords may be sent without TLS, and whose proxies are believed.
+    With ``loopback``, a loopback address may send passwords even if it is in none of them."""
 
     def __init__(self, networks: Iterable[str] = (), *, loopback: bool = True) -> None:
         self._networks = tuple(networks)
@@ -31,7 +33,9 @@ class Trust:
 
         A proxy must be on a trusted network and report that its own client used HTTPS.
         """
-        is_trusted = self._has(address_of(request))
+        address = address_of(request)
+        is_local = self._loopback and is_loopback(address.rpartition(":")[0])
+        is_trusted = is_local or self._has(address)
         if is_proxied(request):
             return is_trusted and request.headers.get("X-Forwarded-Proto") == "https"
         return request.secure or is_trusted
@@ -46,6 +50,4 @@ class Trust:
 
     def _has(self, address: str) -> bool:
         host = address.rpartition(":")[0]
-        if self._loopback and is_loopback(host):
-            return True
         return any(contains(network, host) for network in self._networks)

@@ -14,7 +14,7 @@ from coord.server.http.backend.lock_attempts import LockAttempts
 from coord.server.http.backend.member_status import MemberStatuses
 from coord.server.http.backend.pool import Callers
 from coord.server.http.common.logins import Logins
-from coord.server.http.common.trust import Trust
+from coord.server.http.common.trust import LOOPBACK_NETWORKS, Trust
 from coord.server.http.context.authentication import Authentication
 from coord.server.http.monitoring.samples import Samples
 
@@ -34,7 +34,8 @@ EXPORTS_MAX: Final = 4
 class Services:
     def __init__(self, node: NodeAccess, trusted: Collection[str] = ()) -> None:
         self.node = node
-        self.trust = Trust(trusted, loopback=node.settings.trust_loopback)
+        local = LOOPBACK_NETWORKS if node.settings.trust_loopback else ()
+        self.trust = Trust((*trusted, *local), loopback=node.settings.loopback_passwords)
         self.callers = Callers(node)
         self.lock_attempts = LockAttempts(node, self.callers)
         self.member_statuses = MemberStatuses(node)
