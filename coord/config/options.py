@@ -377,7 +377,7 @@ _ALL: Final = (
         " these.",
         must_be_equal=True,
         advice="With `true`, every process on the host and every client of a local proxy can read"
-        " all data, unless a superuser or `auth.required` is set.",
+        " all data, unless a superuser or auth.required is set.",
     ),
     Option(
         "local.socket",

@@ -48,6 +48,24 @@ def test_an_unusable_path_is_explained(socket_path, name, why):
         local_socket.listen(socket_path.parent / name)
 
 
+@pytest.mark.parametrize("name", ["x" * 200, "a,b", "a\nb"])
+def test_an_unusable_default_socket_is_only_a_warning(socket_path, name, caplog):
+    directory = socket_path.parent / name
+    directory.mkdir()
+
+    assert local_socket.listen_in(directory) is None
+    assert "without a local socket" in caplog.text
+    assert not list(directory.iterdir())
+
+
+def test_a_regular_file_with_the_default_sockets_name_is_kept(socket_path):
+    file = local_socket.default_path(socket_path.parent)
+    file.write_text("precious")
+
+    assert local_socket.listen_in(file.parent) is None
+    assert file.read_text() == "precious"
+
+
 @pytest.mark.parametrize("path", ["/data/coord.sock", "coord.sock"])
 def test_the_socket_path_must_be_absolute_and_outside_the_data_directory(path):
     """A socket in the data directory would interfere with copying and restoring it."""

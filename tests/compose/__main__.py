@@ -11,11 +11,13 @@ import argparse
 import asyncio
 import contextlib
 import sys
+import tempfile
 from collections.abc import Callable
 
 from coord.model.errors import CoordError
 from coord_client import Client, connect
-from tests.compose.project import NODES, Overdue, Project, readme_commands
+from tests.compose.project import NODES, ROOT, Overdue, Project, readme_commands
+from tests.support.snippets import section, typed
 
 WRITES = 50
 """The number of writes after each step."""
@@ -57,6 +59,16 @@ class Drill:
         """Run the README's commands without pauses, and check that the cluster is healthy."""
         said = self.project.shell(*readme_commands())
         assert said.splitlines()[-1].startswith("healthy"), said
+
+    async def back_up(self) -> None:
+        """Take a backup with the manual's command, and check that loopback gives no such right."""
+        manual = section(ROOT / "docs/operations/deploy.md", "Docker Compose")
+        (line,) = (it for it in typed(manual) if "coord backup" in it)
+        with tempfile.TemporaryDirectory() as place:
+            file = f"{place}/coord.snapshot"
+            self.project.shell(line.replace("coord.snapshot", file), f"coord verify {file}")
+        refused = "! docker compose exec -T node1 coord backup - --hosts 127.0.0.1 2>&1"
+        assert "--hosts unix:" in self.project.shell(refused)
 
     async def stop_each(self) -> None:
         """Stop each container in turn, and check that commands work with the README's variables."""
@@ -141,8 +153,8 @@ async def run(project: Project, *, keep: bool) -> None:
     """Run all steps. After each, write more and verify all writes."""
     drill = Drill(project)
     steps: tuple[Callable[[], object], ...] = (
-        drill.start, drill.stop_each, drill.elect, drill.kill_leader, drill.cut_off,
-        drill.kill_all, drill.lose_volume, drill.restart,
+        drill.start, drill.back_up, drill.stop_each, drill.elect, drill.kill_leader,
+        drill.cut_off, drill.kill_all, drill.lose_volume, drill.restart,
     )  # fmt: skip
     project.compose("--profile", "demo", "down", "--volumes", "--remove-orphans")
     try:

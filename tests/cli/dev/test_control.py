@@ -17,6 +17,7 @@ from coord.cli.common import exits
 from coord.cli.dev import control as dev_control
 from coord.cli.dev.control import ADDRESS_BYTES_MAX, LINE_BYTES_MAX, SOCKET, ask, served
 from coord.cli.dev.layout import Layout
+from coord.cli.dev.settings import with_checked_settings
 from coord.cli.root import root
 from coord.cli.server.serve import config_of, serve_command
 from coord.model.errors import ConfigError, ConnectionLostError, OperationTimeoutError
@@ -211,6 +212,16 @@ def test_settings_are_appended_to_every_nodes_command_line(tmp_path: Path) -> No
     for node in layout.nodes:
         tail = layout.command_of(node)[-4:]
         assert tail == ["--set", "log.level=debug", "--set", "raft.heartbeat_ms=50"]
+
+
+@pytest.mark.parametrize("chosen", [None, "false", "auto"])
+def test_the_servers_trust_loopback_unless_the_user_chooses_a_value(tmp_path, monkeypatch, chosen):
+    if chosen:
+        monkeypatch.setenv("COORD_LOCAL_TRUST_LOOPBACK", chosen)
+    layout = with_checked_settings(Layout.of(tmp_path, 4000, 1, ()))
+
+    with serve_command.make_context("serve", layout.command_of(layout.nodes[0])[4:]) as parsed:
+        assert config_of(parsed.params).local.trust_loopback == (chosen or "true")
 
 
 @pytest.mark.parametrize("given", ["", "/run/dev.sock"])

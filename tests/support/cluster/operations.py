@@ -25,6 +25,11 @@ def to(cluster: Cluster, *nodes: int) -> Client:
     return connect(",".join(node.client for node in chosen), request_timeout_s=PATIENCE_S)
 
 
+def operator_of(cluster: Cluster, node: int) -> Client:
+    """A client of one node's local socket."""
+    return connect(cluster[node].socket, request_timeout_s=PATIENCE_S)
+
+
 async def digests(cluster: Cluster) -> set[tuple[int, str]]:
     """(revision, digest) of every node."""
     found = set()

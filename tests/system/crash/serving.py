@@ -54,7 +54,8 @@ class Server(ServedNode):
     def command(self, initial: str, *more: str) -> list[str]:
         """The command line, with ``SETTINGS``."""
         settings = (f"--set={key}={value}" for key, value in SETTINGS.items())
-        command = super().command(initial, *settings, *more)
+        # The recording has no sockets.
+        command = super().command(initial, *settings, "--set=local.socket=", *more)
         return self.boot.command(command) if self.boot else command
 
     def serve(self, extra: dict[str, str] | None = None) -> None:

@@ -79,7 +79,8 @@ class Trial:
 
     def start(self, *servers):
         election = PROMPT_ELECTION if len(self.nodes) == 1 else ()
-        settings = [f"--set={it}" for it in (*SETTINGS, *election, *self.settings)]
+        local = "local.trust_loopback=true", "local.socket="  # ``save`` cannot copy a socket.
+        settings = [f"--set={it}" for it in (*SETTINGS, *local, *election, *self.settings)]
         for server in servers or [1]:
             words = self.nodes[server].command(initial_members(self.nodes.values()), *settings)
             self._processes[server] = self._fork(*words[words.index("serve") :])

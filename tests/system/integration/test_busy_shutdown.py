@@ -34,7 +34,7 @@ async def test_sigterm_during_logins_and_scrapes_exits_with_0_and_no_http_errors
     node.start(initial_members([node]), "--set", f"node.http={http}")
     try:
         node.wait_ready()
-        async with connect(node.client) as client:
+        async with connect(node.socket) as client:
             for name in USERS:
                 await client.admin.add_user(name, password="secret")
         sessions = [await Session().connect(node.address) for _ in USERS]

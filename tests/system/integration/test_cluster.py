@@ -10,7 +10,14 @@ from pathlib import Path
 import pytest
 
 from coord_client import Client
-from tests.support.cluster.operations import PATIENCE_S, changed, same_state, to, voters_are
+from tests.support.cluster.operations import (
+    PATIENCE_S,
+    changed,
+    operator_of,
+    same_state,
+    to,
+    voters_are,
+)
 from tests.support.cluster.processes import Cluster, ServedNode
 from tests.system.integration.conftest import MakeCluster
 
@@ -117,7 +124,7 @@ async def test_a_new_node_is_added_and_promoted(make_cluster: MakeCluster, tmp_p
     cluster.start()
     newcomer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4", trusts_loopback=False)
     newcomer.start(cluster.initial)
-    async with to(cluster, 1, 2, 3) as client:
+    async with operator_of(cluster, 1) as client:
         await client.create("/a", b"before it came")
         await changed(client, "add", 4)
         await client.set("/a", b"after it came")

@@ -98,7 +98,7 @@ def test_non_member_and_planned_stop_are_reported_as_such(make_cluster):
     for command in ("status", "doctor"):
         assert "server 2 is not a member" in coord(cluster, command)
 
-    coord(cluster, "member", "add", "2")
+    assert run_coord("member", "add", "2", "--hosts", cluster[1].socket).returncode == 0
     cluster[2].wait_ready()
     cluster[2].stop()
     wait_logged(cluster[1], "peer stopped")

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+import shlex
+import shutil
 import socket
 from contextlib import ExitStack, suppress
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import aiohttp
 import pytest
@@ -16,7 +22,7 @@ from coord.model.requests import Connect
 from coord.protocol.native.client import OPENING, ClientCodec, encode_request
 from coord_client import CreateMode, connect
 from tests.support.cluster.commands import run_coord
-from tests.support.cluster.processes import HOST, four_letter_word, free_port
+from tests.support.cluster.processes import HOST, ServedNode, four_letter_word, free_port
 from tests.support.polling import wait_until
 
 
@@ -25,12 +31,10 @@ def coord(*words, **environment):
     return run_coord(*words, "--timeout", "60", environment=environment)
 
 
-@pytest.mark.parametrize("is_trusted", [True, False])
-async def test_trust_loopback_setting_applies_to_every_protocol(
-    make_cluster, socket_path, is_trusted
-):
+@pytest.mark.parametrize("trust", ["true", "false", None])
+async def test_trust_loopback_setting_applies_to_every_protocol(make_cluster, socket_path, trust):
     """Behind a sidecar proxy, every client connects from loopback, and could take a backup if
-    loopback is trusted. The Unix socket works with either value.
+    loopback is trusted. The Unix socket works with every value.
     """
     cluster, http = make_cluster(1), f"{HOST}:{free_port()}"
     node = cluster[1]
@@ -38,7 +42,7 @@ async def test_trust_loopback_setting_applies_to_every_protocol(
         "COORD_LOCAL_SOCKET": str(socket_path),
         "COORD_NODE_HTTP": http,
         "COORD_ZOOKEEPER_WORDS": "dump",
-        **({} if is_trusted else {"COORD_LOCAL_TRUST_LOOPBACK": "false"}),
+        **({"COORD_LOCAL_TRUST_LOOPBACK": trust} if trust else {}),
     }
     node.start(cluster.initial, environment=environment)
     node.wait_ready()
@@ -58,14 +62,66 @@ async def test_trust_loopback_setting_applies_to_every_protocol(
             await answer.read()
             granted["backup"] = answer.status == 200
         async with web.get("/v1/login") as answer:
-            granted["passwords"] = (await answer.json())["possible"]
+            assert (await answer.json())["possible"] is (trust != "false")
+        async with web.get("/readyz") as answer:
+            assert answer.status == 200
 
-    assert granted == dict.fromkeys(granted, is_trusted)
+    assert granted == dict.fromkeys(granted, trust == "true")
+
+
+def test_a_refusal_names_the_default_socket(socket_path, monkeypatch):
+    """The data directory is relative, and its name needs quotes in a shell."""
+    monkeypatch.chdir(socket_path.parent)
+    node, http = ServedNode(1, Path("my data"), trusts_loopback=False), f"{HOST}:{free_port()}"
+    node.start(f"1={node.peer}", "--set", f"node.http={http}")
+    try:
+        node.wait_ready()
+        refused = coord("backup", "b", "--hosts", node.client)
+        advice = re.search(r"`(--hosts .+?)`", refused.stderr)[1]
+        with pytest.raises(HTTPError) as raised:
+            urlopen(f"http://{http}/v1/backup")
+        with raised.value as answer:
+            assert advice in answer.read().decode()
+        done = coord("backup", "b", *shlex.split(advice))
+        assert done.returncode == 0, done.stderr
+        node.stop()
+    finally:
+        node.kill()
+
+    shutil.copytree(node.directory, "copy")  # This fails if a socket is left.
+
+
+def test_a_socket_left_by_a_crash_hinders_neither_a_restart_nor_a_restore(make_cluster, tmp_path):
+    cluster = make_cluster(1)
+    node, backup = cluster[1], tmp_path / "backup"
+    cluster.start()
+    node.kill()
+    cluster.start()
+    assert coord("backup", backup, "--hosts", node.socket).returncode == 0
+    node.kill()
+
+    for words in (["set-aside"], ["restore", backup]):
+        done = run_coord(*words, "--dir", node.directory)
+        assert done.returncode == 0, done.stderr
+
+
+def test_a_server_starts_if_its_directory_is_too_deep_for_a_socket(tmp_path):
+    node = ServedNode(1, tmp_path / ("d" * 110), trusts_loopback=False)
+    node.start(f"1={node.peer}")
+    try:
+        node.wait_ready()
+        refused = coord("snapshot", "--hosts", node.client)
+    finally:
+        node.kill()
+
+    assert "without a local socket" in node.log()
+    assert "set local.socket to a short PATH" in refused.stderr
 
 
 async def test_doctor_warns_about_a_proxy_that_connects_from_loopback(make_cluster):
     cluster = make_cluster(1)
-    cluster.start()
+    cluster[1].start(cluster.initial, "--set", "local.trust_loopback=true")
+    cluster[1].wait_ready()
 
     async def copy(reader, writer):
         with suppress(OSError):
@@ -102,7 +158,9 @@ def test_cluster_that_requires_logins_can_be_administered_through_the_socket(
     for node in cluster.nodes.values():
         node.wait_ready()
 
-    assert "no user exists" in coord("status", "--hosts", cluster.hosts, **in_pod).stdout
+    refused = coord("status", "--hosts", cluster.hosts, **in_pod).stdout
+    assert "no user exists" in refused
+    assert f"--hosts {cluster[2].socket}" in refused
     assert "no user exists" in cluster[2].log()
     status = json.loads(coord("status", "--json", **in_pod).stdout)
     assert [node.get("node") for node in status["nodes"]] == [1, 2, 3]
@@ -133,6 +191,8 @@ def test_a_server_that_waits_to_be_added_does_not_claim_that_no_user_exists(
     wait_until(lambda: "waiting" in coord("member", "list", **in_pod).stdout)
 
     wait_until(lambda: "no data yet" in coord("status", "--hosts", second.client).stdout)
+    on_socket = json.loads(coord("status", "--json", "--hosts", second.socket).stdout)
+    assert 2 in [node.get("node") for node in on_socket["nodes"]]
     assert "no user exists" not in coord("status", "--hosts", second.client).stdout
 
 

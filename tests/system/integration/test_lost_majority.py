@@ -14,7 +14,7 @@ from kazoo.client import KazooClient
 
 from coord.cli.root import root
 from coord_client import connect
-from tests.support.cluster.operations import changed, to, voters_are
+from tests.support.cluster.operations import changed, operator_of, voters_are
 from tests.support.cluster.processes import READY_WITHIN_S, ServedNode
 from tests.support.polling import until
 
@@ -38,7 +38,7 @@ async def _restore(source, server, wait_s):
 
 
 async def _add(cluster, via, *numbers):
-    async with to(cluster, via) as client:
+    async with operator_of(cluster, via) as client:
         for number in numbers:
             await changed(client, "add", number)
             await asyncio.to_thread(cluster[number].wait_ready)

@@ -229,7 +229,7 @@ async def test_server_exits_with_74_on_a_full_disk_and_keeps_acknowledged_writes
     node.wait_ready()
     acknowledged: set[str] = set()
     balloon = small_disk / "balloon"
-    async with connect(node.client, request_timeout_s=10.0) as client:
+    async with connect(node.socket, request_timeout_s=10.0) as client:
         await client.create("/n", b"")
 
         async def write(number: int) -> None:

@@ -30,7 +30,7 @@ async def wait_status(node, condition=lambda _status: True):
 async def snapshot(node, revision):
     """Take a snapshot that includes the revision."""
     await wait_status(node, lambda it: it["applied"] >= revision)
-    await ask.ask(node.client, requests.SNAPSHOT)
+    await ask.ask(node.socket, requests.SNAPSHOT)
 
 
 def roles(status):
@@ -39,8 +39,8 @@ def roles(status):
 
 
 def coord(node, *arguments):
-    """The output of a command sent to one server."""
-    command = [sys.executable, "-m", "coord", *arguments, "--hosts", node.client]
+    """The output of a command sent to one server's local socket."""
+    command = [sys.executable, "-m", "coord", *arguments, "--hosts", node.socket]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
+import subprocess
 import urllib.request
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from coord.model.znode import CreateMode
 from coord.store.datadir import origin
 from coord_client import Client
-from tests.support.cluster.operations import changed, restore_backup, same_state, to, voters_are
+from tests.support.cluster.operations import (
+    changed,
+    operator_of,
+    restore_backup,
+    same_state,
+    to,
+    voters_are,
+)
 from tests.support.cluster.processes import HOST, Cluster, free_port
 from tests.support.polling import wait_until
 from tests.system.integration.conftest import MakeCluster
@@ -41,7 +49,7 @@ async def _grow_again(cluster: Cluster, revision: int) -> None:
     assert "the tree was rebuilt" not in cluster[1].log()
     for number in (2, 3):
         cluster[number].start(cluster.initial)
-    async with to(cluster, 1) as client:
+    async with operator_of(cluster, 1) as client:
         for number in (2, 3):
             await changed(client, "add", number)
             await asyncio.to_thread(cluster[number].wait_ready)
@@ -67,7 +75,12 @@ async def test_cluster_is_restored_from_a_backup_after_losing_every_disk(
     async with to(cluster) as client:
         await _fill(client)
         await client.sync("/")
-        await asyncio.to_thread(urllib.request.urlretrieve, f"http://{http}/v1/backup", backup)
+        async with operator_of(cluster, 1) as operator:
+            await operator.admin.add_role("backups", {"/": "backup"})
+            await operator.admin.add_user("job", roles=["backups"])
+            bearer = {"Authorization": f"Bearer {await operator.admin.create_token('job')}"}
+        async with aiohttp.request("GET", f"http://{http}/v1/backup", headers=bearer) as answer:
+            backup.write_bytes(await answer.read())
     for node in cluster.nodes.values():
         node.kill()
         node.wipe()
@@ -100,7 +113,8 @@ async def test_servers_on_copied_directories_suggest_a_restore_that_recovers_the
         for node in cluster.nodes.values():
             node.kill()
     for node in cluster.nodes.values():
-        copy = shutil.copytree(node.directory, node.directory.with_name("copy"))
+        copy = node.directory.with_name("copy")
+        await asyncio.to_thread(subprocess.check_call, ["cp", "-a", node.directory, copy])
         node.wipe()
         copy.rename(node.directory)
     if not origin.is_copy(cluster[1].directory):

@@ -8,9 +8,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
+from coord.model.networks import LOCAL_SOCKET
+from coord.node.gateway.auth import throttle
 from coord.server.http.common import logins
 from coord.server.http.common.trust import Trust
 from tests.server.http.api.conftest import Api
+from tests.support.node.accounts import change
+from tests.support.node.single import Peer
 
 ANN = {"user": "ann", "password": "secret"}
 OWN = [{"permissions": ["read", "write", "delete", "create", "admin"], "scheme": "auth", "id": ""}]
@@ -247,3 +251,19 @@ async def test_a_login_inside_another_cookie_s_value_needs_its_csrf_token(api: A
     cookie = (await sign_in(api))["headers"]["Cookie"]
     quoted = {"Cookie": f'other="a; {cookie}; b"'}
     assert (await api.ask("POST", "/v1/nodes/x", {"acl": OWN}, headers=quoted)).status == 401
+
+
+@pytest.mark.parametrize("api", [{"trust_loopback": False}], indirect=True)
+async def test_a_loopback_client_cannot_choose_the_address_that_is_throttled(api, monkeypatch):
+    """It may send a password, but a client of a sidecar could otherwise guess without a limit."""
+    monkeypatch.setattr(
+        throttle, "PER_USER", throttle.PER_USER._replace(burst=1, interval_ms=10**9)
+    )
+    change(Peer(api.single, LOCAL_SOCKET), "add_user", name="ann", password="secret")
+
+    async def guess(forwarded):
+        headers = {"X-Forwarded-For": forwarded, "X-Forwarded-Proto": "https"}
+        body = {"user": "ann", "password": "guess"}
+        return (await api.ask("POST", "/v1/login", body, headers=headers)).status
+
+    assert [await guess("192.0.2.1"), await guess("192.0.2.2")] == [401, 429]
