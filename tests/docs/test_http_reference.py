@@ -31,7 +31,7 @@ def comparable(output):
 @pytest.fixture
 def address(tmp_path):
     http = f"127.0.0.1:{free_port()}"
-    cluster = Cluster(tmp_path, 1)
+    cluster = Cluster(tmp_path, 1, trusts_loopback=False)
     try:
         cluster.nodes[1].start(cluster.initial, "--set", f"node.http={http}")
         cluster.nodes[1].wait_ready()

@@ -203,7 +203,8 @@ class Life:
         self.desk.variables["COORD_TLS_DIR"] = str(self.site.certs / "admin")
 
         first = self.hosts[0]
-        first.variables["COORD_TLS_DIR"] = str(first.tls)
+        socket = re.search(r"`export COORD_HOSTS=(unix:\S+)`", manual("access-control#Set up"))[1]
+        first.variables["COORD_HOSTS"] = first.localize(socket)
         *lines, denied = typed(manual("access-control#Set up"))
         for line in lines:
             await first.run(line)
@@ -213,7 +214,6 @@ class Life:
         token = await first.run(
             command(manual("access-control#Log in"), "coord token create") + " 2>/dev/null"
         )
-        del first.variables["COORD_TLS_DIR"]
 
         for name in "web", "guest":
             await self.issue(name)
