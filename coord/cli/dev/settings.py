@@ -21,6 +21,7 @@ def with_checked_settings(layout: Layout) -> Layout:
     """
     given = flags_of_settings(layout.settings)
     file = os.environ.get("COORD_CONFIG")
+    is_chosen = False
     for node in layout.nodes:
         own = layout.values_of(node)
         for key in given:
@@ -29,6 +30,7 @@ def with_checked_settings(layout: Layout) -> Layout:
         own |= {**layout.tls_values_of(node), "local.socket": ""}
         flags = {**{key: (value, "coord dev") for key, value in own.items()}, **given}
         config = configuration.load(flags, os.environ, Path(file) if file else None)
-    if config.origins["local.trust_loopback"] != DEFAULT:
+        is_chosen = config.origins["local.trust_loopback"] != DEFAULT
+    if is_chosen:
         return layout
     return replace(layout, settings=(*layout.settings, "local.trust_loopback=true"))
