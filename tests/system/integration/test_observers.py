@@ -30,7 +30,7 @@ async def wait_status(node, condition=lambda _status: True):
 async def snapshot(node, revision):
     """Take a snapshot that includes the revision."""
     await wait_status(node, lambda it: it["applied"] >= revision)
-    await ask.ask(node.client, requests.SNAPSHOT)
+    await ask.ask(node.socket, requests.SNAPSHOT)
 
 
 def roles(status):
@@ -39,15 +39,15 @@ def roles(status):
 
 
 def coord(node, *arguments):
-    """The output of a command sent to one server."""
-    command = [sys.executable, "-m", "coord", *arguments, "--hosts", node.client]
+    """The output of a command sent to one server's local socket."""
+    command = [sys.executable, "-m", "coord", *arguments, "--hosts", node.socket]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
 async def test_observer_serves_clients_and_votes_only_when_promoted(make_cluster, tmp_path):
     """It stays an observer through a leader kill, a pause, a snapshot transfer and a wiped disk."""
     cluster = make_cluster(3)
-    observer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4")
+    observer = cluster.nodes[4] = ServedNode(4, tmp_path / "node-4", trusts_loopback=False)
     for node in cluster.nodes.values():
         node.start(cluster.initial, *SMALL_LOG, *(["--observer"] if node is observer else []))
     await asyncio.to_thread(lambda: [node.wait_ready() for node in cluster.nodes.values()])
