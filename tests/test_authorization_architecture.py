@@ -13,7 +13,6 @@ ROOT = Path(__file__).resolve().parents[1] / "coord"
 DECIDING = {"model/acl.py", "model/authorization.py"}
 RESERVED = {
     "permits": set(),
-    "permits_packed": set(),
     # commands.redacted, which hides account records from the log, has the same name.
     "redacted": {"admin/requests.py", "view/history.py"},
     # It returns the superuser for an operator, so only the narrow ``ReportView`` may use it.

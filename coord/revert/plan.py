@@ -152,18 +152,12 @@ def plan_revert(
         item = items.get(path) or Item("skip", path, _UNREAD, Reason.EXCLUDED)
         if past.kept.get(path) is Reason.EXCLUDED_FROM_EXPORT:
             item = item._replace(znode=_UNREAD)
-        then = item.znode.then
         inherits = keep_acls or (path in past.inheriting and not item.keeps_acl)
-        is_copied = inherits and item.action == "create" and then and not acls.can_copy(then.acl)
-        if is_copied or path in choice.inheriting:
+        if path in choice.inheriting or (inherits and _needs_rule(item)):
             plan.inheriting.add(path)
         if item.action == "create" and (inherits or guarding[path].origin != "last"):
             plan.guarding_parents.add(parent_of(path))
-        _check_writable(item, inherits=path in plan.inheriting)
-        _check_permitted(item, items.get(parent_of(path)), spell)
-        plan.items.append(item)
-        plan.jobs += item.action == "create" and _is_job(path)
-        plan.differing += item.reason in (Reason.DIFFERS, Reason.ONLY_ACL)
+        _add_item(plan, item, items.get(parent_of(path)), spell)
         if item.action != "skip":
             written[path] = item.znode
     yield from _plan_counters(plan, past, root, items, only_missing)
@@ -188,6 +182,20 @@ def plan_revert(
     else:
         plan.undo_excluded = excluded.subtrees.tops
     return plan
+
+
+def _needs_rule(item: Item) -> bool:
+    """Whether the item creates a znode with an ACL that only the server can copy."""
+    then = item.znode.then
+    return item.action == "create" and then is not None and not acls.can_copy(then.acl)
+
+
+def _add_item(plan: Plan, item: Item, parent: Item | None, spell: Callable[[str], str]) -> None:
+    _check_writable(item, inherits=item.path in plan.inheriting)
+    _check_permitted(item, parent, spell)
+    plan.items.append(item)
+    plan.jobs += item.action == "create" and _is_job(item.path)
+    plan.differing += item.reason in (Reason.DIFFERS, Reason.ONLY_ACL)
 
 
 def _written(items: dict[str, Item]) -> Steps[dict[str, Changed]]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from coord.model.acl import Acl, UnloadedAclError
-from coord.model.authorization import Who
+from coord.model.authorization import Who, caller_at
 from coord.model.errors import InvalidAclError
 from coord.model.inherit_rules import SCHEME
-from coord.model.inheritance import SHORT_BYTES_MAX, caller_at, packed_copy, short_copy, too_long
+from coord.model.inheritance import SHORT_BYTES_MAX, packed_copy, short_copy, too_long
 from coord.model.steps import Steps
 from coord.store.tables.znode_record import packed_acl_of
 

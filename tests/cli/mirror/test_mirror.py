@@ -22,6 +22,7 @@ from coord.cli.root import root
 from coord.model.acl import ADMIN, ALL, READ
 from coord.model.limits import DATA_BYTES_MAX
 from coord_client import Acl, CreateMode, digest_id, errors, sync
+from tests.cli.mirror.running import once, read, write
 from tests.support.polling import until
 
 
@@ -32,27 +33,6 @@ def client(coord_cluster, tmp_path, monkeypatch):
     monkeypatch.setenv("COORD_HOSTS", coord_cluster.hosts)
     with sync.connect(coord_cluster.hosts) as client:
         yield client
-
-
-def once(line, *more, code=0):
-    """Run one pass and check its exit code."""
-    arguments = ["mirror", *line.split(), "--once", *more]
-    result = CliRunner().invoke(root, arguments, catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result
-
-
-def write(folder, files):
-    """Create files and their directories."""
-    for name, data in files.items():
-        Path(folder, name).parent.mkdir(parents=True, exist_ok=True)
-        Path(folder, name).write_bytes(data)
-
-
-def read(folder):
-    """The inverse of ``write``."""
-    files = filter(Path.is_file, Path(folder).rglob("*"))
-    return {str(file.relative_to(folder)): file.read_bytes() for file in files}
 
 
 @pytest.mark.slow

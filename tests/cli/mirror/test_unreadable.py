@@ -11,7 +11,7 @@ import pytest
 from coord.cli.common import exits
 from coord.model.acl import ALL, OPEN, Acl
 from coord_client import digest_id, sync
-from tests.cli.mirror.test_mirror import once, read, write
+from tests.cli.mirror.running import once, read, write
 from tests.support.polling import wait_until
 
 PRIVATE = [Acl(ALL, "digest", digest_id("ops", "x"))]

@@ -15,16 +15,15 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.acl import CREATE, PERSONAL, Acl, load_in_steps, permits, unpack
+from coord.model.acl import CREATE, PERSONAL, Acl, load_in_steps, unpack
 from coord.model.acl_validation import resolve_acl_in_steps
-from coord.model.authorization import Who, require_acl, role_allows
+from coord.model.authorization import Who, acl_allows, caller_at, require_acl, role_allows
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.errors import InvalidAclError, NoNodeError, RequestError, TooLargeError
 from coord.model.features import LEVEL_2
 from coord.model.inherit_rules import CALLER, INHERITED, INHERITING_MAX, SCHEME
 from coord.model.inheritance import (
     SHORT_BYTES_MAX,
-    caller_at,
     has_rule,
     operations_of,
     packed_copy,
@@ -97,10 +96,8 @@ def _for_apply(
         return _EXACT_COPY
     if not is_short:
         return None
-    caller = caller_at(parent, who)
-    gains = (
-        permits(unpack(packed), CREATE, caller) and short_copy(packed, rule[0], caller) != packed
-    )
+    may_create = acl_allows(parent, unpack(packed), CREATE, who)
+    gains = may_create and short_copy(packed, rule[0], caller_at(parent, who)) != packed
     return None if gains else _EXACT_COPY
 
 
