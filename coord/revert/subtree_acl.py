@@ -161,6 +161,8 @@ class Job:
     count: int = 0
     busy: list[str] = field(default_factory=list)
     """The written znodes that have gained children since they were listed."""
+    last: tuple[str, bytes] = ("", b"")
+    """The path and the packed Stat of the znode that was written last."""
 
     async def run(self, tree: Tree, on_batch: Callable[[int], None] = lambda _: None) -> None:
         """``on_batch`` gets the number of ACLs set so far. Raises CoordError."""
@@ -196,4 +198,5 @@ class Job:
         for path, (_, stat) in zip(paths, reply.body, strict=True):
             if Stat.unpack(stat).children_created != self.znodes[path].stat.children_created:
                 self.busy.append(path)
+            self.last = path, stat
         return []

@@ -321,7 +321,7 @@ ENDPOINTS: Final = (
         "/v1/acl/{path}",
         put_acl,
         "Replace a znode's ACL; dry_run only lists the permissions that the caller would lose",
-        {"anyOf": [obj(_WRITTEN["properties"], _ACL_PREVIEW), subtree_acl.APPLIED]},
+        obj(_WRITTEN["properties"], _ACL_PREVIEW | subtree_acl.APPLIED),
         query={
             "version": VERSION,
             "dry_run": FLAG,

@@ -29,6 +29,7 @@ from coord.revert.revisions import format_spans, spans_of
 from coord.revert.subtree_acl import UNREADABLE, Job, Survey, take_survey
 from coord.revert.writes import is_conflict, reason_of
 from coord.server.http.api.acl_checks import check_write
+from coord.server.http.common.forms import stat_fields
 from coord.server.http.common.params import refuse_sequence
 from coord.server.http.common.schemas import COUNT, PATH, TEXT, array, obj, with_text
 
@@ -174,12 +175,17 @@ async def set_subtree(call: Call, write: rq.SetAcl) -> dict[str, Any]:
             raise CompareError(f"nothing was changed: {write.path} has changed since the dry_run")
         kept = set() if may_open else set(plan.opened)
         job = Job(acl, {path: it for path, it in plan.survey.changed.items() if path not in kept})
+        # Read the Stat first, because the new ACL may deny it to the caller.
+        before = await caller.ask(rq.GetAcl(write.path, int(ReadLevel.STALE)))
         try:
             await job.run(_Tree(call, caller))
         except CoordError as error:
             raise _failure(job, error) from error
+    last_path, last_stat = job.last
     return {
         "path": write.path,
+        "revision": job.written[-1] if job.written else before.revision,
+        "stat": stat_fields(last_stat if last_path == write.path else before.body[1]),
         "changed": job.count,
         "revisions": format_spans(spans_of(job.written)),
         "new_children": _some(job.busy),
@@ -212,9 +218,8 @@ DESCENDANTS: Final = obj({
     ),
     "unreadable": with_text(_SOME, "Descendants that you may not read. Their subtrees are skipped"),
 })  # fmt: skip
-APPLIED: Final = obj({
-    "path": PATH,
+APPLIED: Final = {
     "changed": COUNT,
     "revisions": with_text(TEXT, "The revisions written, which a revert can undo"),
     "new_children": with_text(_SOME, "Znodes that gained children during the change"),
-})  # fmt: skip
+}

@@ -61,6 +61,7 @@ async def test_the_dry_run_sorts_the_descendants_and_the_write_follows_it(api, m
     done = await apply(api, previewed, "&allow_open" * may_open)
 
     assert done.json["changed"] == len(PATHS) + may_open
+    assert done.json["stat"] == (await api.ask("GET", "/v1/acl/app", headers=BOB)).json["stat"]
     assert {acl_of(api, it) for it in PATHS} == {NEW}
     assert acl_of(api, "/app/bobs") == (NEW if may_open else BOBS)
     assert acl_of(api, "/app/lock") == acl_of(api, "/app/anns/unlisted") == OPEN
