@@ -24,22 +24,24 @@ async def with_chosen_acls(
 ) -> list[Operation]:
     """Apply --inherit-acl or --no-inherit-acl to each create, and return the operations.
 
-    With --inherit-acl, a protected znode that is deleted and created again keeps its own ACL.
-    Raises BadArgumentsError if that ACL cannot be copied.
+    Except with --no-inherit-acl, a protected znode that is deleted and created again keeps its own
+    ACL. Raises BadArgumentsError if that ACL cannot be copied.
     """
-    if inherit is None:
-        return operations
-    if not inherit:
+    if inherit is False:
         return [it._replace(acl=OPEN) if isinstance(it, Create) else it for it in operations]
+    deleted = {it.path for it in operations if isinstance(it, Delete)}
+    if not inherit and not any(isinstance(it, Create) and it.path in deleted for it in operations):
+        return operations
     caller = await Caller.of(client)
     sources = await _protected_sources(target, client, operations)
     chosen = list(operations)
     for at, operation in enumerate(operations):
-        if isinstance(operation, Create):
-            source, is_own = sources.get(at, (None, False))
-            acl = _kept(caller, source) if source and is_own else (caller.inherit_rule,)
-            chosen[at] = operation._replace(acl=acl)
-    for source, at in {source: at for at, (source, _) in sources.items()}.items():
+        source, is_own = sources.get(at, (None, False))
+        if isinstance(operation, Create) and source and is_own:
+            chosen[at] = operation._replace(acl=_kept(caller, source))
+        elif isinstance(operation, Create) and inherit:
+            chosen[at] = operation._replace(acl=(caller.inherit_rule,))
+    for source, at in {it: at for at, (it, is_own) in sources.items() if is_own or inherit}.items():
         protection.warn_of_lockout(target, caller, operations[at].path, source)
     return chosen
 
@@ -50,6 +52,8 @@ async def _protected_sources(
     """Find the creates that get a restricted or unreadable ACL from an existing znode.
 
     The result maps each such create's index to that znode, and to whether the create replaces it.
+    A replaced znode whose ACL looks the same as its parent's inherits it again, which also works
+    if the hashes are hidden.
     """
     creates: list[tuple[int, str, str | None]] = []
     deleted: set[str] = set()
@@ -68,11 +72,14 @@ async def _protected_sources(
                 protected[path] = source
 
     await asyncio.gather(*map(read, {path for it in creates for path in it[1:] if path}))
-    return {
-        at: (source, former in protected)
-        for at, parent, former in creates
-        if (source := protected.get(former) or protected.get(parent))
-    }
+    sources = {}
+    for at, parent, former in creates:
+        own, above = protected.get(former), protected.get(parent)
+        if own and not (above and above.acl and above.acl == own.acl and not own.exact_acl):
+            sources[at] = own, True
+        elif above:
+            sources[at] = above, False
+    return sources
 
 
 def _kept(caller: Caller, replaced: Source) -> tuple[Acl, ...]:
@@ -80,7 +87,7 @@ def _kept(caller: Caller, replaced: Source) -> tuple[Acl, ...]:
     if acl is None:
         raise BadArgumentsError(
             f"nothing was changed: keeping the ACL of {replaced.name} needs the admin permission"
-            " on it"
+            " on it; use set, or delete it first to give it its parent's ACL"
         )
     if caller.is_named and caller.lacks(acl, READ, WRITE):
         return (*acl, Acl(READ | WRITE, "auth", ""))

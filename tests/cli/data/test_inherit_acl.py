@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from coord.model.acl import ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
 from coord_client import digest_id, sync
 from tests.cli.data.revert_world import World
 
@@ -96,19 +96,31 @@ def test_an_anonymous_caller_gets_the_exact_parent_acl_and_a_lockout_warning(wor
     assert acls_below(world) == {DROP_BOX}
 
 
-def test_a_transaction_that_cannot_keep_an_acl_writes_nothing(world):
+@pytest.mark.parametrize("flags", [[], ["--inherit-acl"]])
+def test_a_transaction_that_cannot_keep_an_acl_writes_nothing(world, flags):
     acl = (ANN, BOB._replace(perms=READ))
     world.client.set_acl("/app", acl)
     argv = ["txn", "delete /app", "create /app new"]
 
-    assert "admin permission" in world.run(*argv, "--inherit-acl", code=1, **AS_BOB).stderr
+    assert "admin permission" in world.run(*argv, *flags, code=1, **AS_BOB).stderr
     assert world.tree() == {"/app": (b"", acl)}
 
 
-def test_a_transaction_that_replaces_a_znode_can_keep_its_acl(world):
-    world.run("txn", "delete /app", "create /app new", "create /app/a", "--inherit-acl", **AS_ANN)
+@pytest.mark.parametrize("flags", [[], ["--inherit-acl"]])
+def test_a_transaction_that_replaces_a_znode_keeps_its_acl(world, flags):
+    world.run("txn", "delete /app", "create /app new", "create /app/a", *flags, **AS_ANN)
 
     assert world.tree() == {"/app": (b"new", (ANN,)), "/app/a": (b"", (ANN,))}
+
+
+def test_replacing_a_znode_that_has_its_parents_acl_needs_no_admin(world):
+    acl = (ANN, BOB._replace(perms=ALL & ~ADMIN))
+    world.client.set_acl("/app", acl)
+    world.client.create("/app/a")
+
+    world.run("txn", "delete /app/a", "create /app/a new", **AS_BOB)
+
+    assert world.tree()["/app/a"] == (b"new", acl)
 
 
 @pytest.mark.parametrize("flags", [[], ["--inherit-acl"]])

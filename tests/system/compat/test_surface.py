@@ -16,6 +16,13 @@ EQUIVALENT = (
     r"coord_client\S*\.wait_lost (margin_s|timeout_s) position: removed",
 )
 """Changed declarations that keep or correct the result of every documented call, and why."""
+ANNOUNCED = (
+    # Each former default exposed protected values.
+    r"auth\.kerberos_require_account default: was 'false', is 'true'",
+    r"local\.trust_loopback default: was 'true', is 'auto'",
+    r"local\.socket default: was '', is 'auto'",
+)
+"""Deliberate breaks, each of which has an upgrade step in the changelog."""
 RELEASED = LAST_RELEASE.read("surface.json.gz")
 
 
@@ -35,7 +42,7 @@ def test_released_interface_is_kept(current, section):
     found = [
         line
         for line in breaks(RELEASED[section], current[section])
-        if not any(re.fullmatch(pattern, line) for pattern in EQUIVALENT)
+        if not any(re.fullmatch(pattern, line) for pattern in EQUIVALENT + ANNOUNCED)
     ]
     assert not found, "\n".join(found)
 
