@@ -499,8 +499,8 @@ class _Translator:
             # The --admin option of `coord import` works for DIGEST-MD5 users, but not for Kerberos.
             first = "" if local.keytab else "pass `--jaas FILE --admin NAME` to the import, or "
             self._notes.append(
-                f"clients must log in: to create the first administrator, {first}set"
-                " zookeeper.super_digest_file"
+                f"clients must log in: to create the first administrator, {first}run"
+                " `coord user add NAME --role admin --hosts unix:DATA_DIR/coord.sock` on a server"
             )
             self._notes += refusals(schemes)
         elif self._zoo.switch("enforce.auth.enabled"):

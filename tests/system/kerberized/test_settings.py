@@ -112,12 +112,12 @@ def test_translation_of_quoted_rules(slash, quoted):
     assert any("backslashes" in note for note in made.notes) == ("\\" not in quoted)
 
 
-def test_translating_required_sasl_adds_a_note_about_super_digest_file():
+def test_translating_required_sasl_adds_a_note_about_the_local_socket():
     """Principals can log in at once, but none of them can create the first administrator."""
     properties = Properties()
     properties.load(b"clientPort=2181\nsessionRequireClientSASLAuth=true", "zoo.cfg")
     notes = translate(properties, Local(None, "/data", keytab="/keytab")).notes
-    assert any("zookeeper.super_digest_file" in note for note in notes)
+    assert any("--hosts unix:" in note for note in notes)
 
 
 def test_native_token_is_accepted_up_to_token_bytes_max():
