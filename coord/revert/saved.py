@@ -39,6 +39,11 @@ class Saved(NamedTuple):
     """The new znodes whose ACL is copied from their parent."""
 
 
+def at_source(excluded: Exclusions, source: str, root: str) -> Exclusions:
+    """Translate the exclusions below ``root`` into paths below ``source``."""
+    return Exclusions(below(source, relative_to(it, root)) for it in excluded.subtrees.tops)
+
+
 async def read_copy(
     ask: Callable[[rq.Admin], Awaitable[tuple[Any, ...]]],
     source: str,
@@ -51,7 +56,7 @@ async def read_copy(
     CoordError if the copy is invalid or a read fails."""
     if is_inside(source, root):
         raise BadArgumentsError(f"cannot copy {source} onto itself or one of its ancestors")
-    originals = Exclusions(below(source, relative_to(it, root)) for it in excluded.subtrees.tops)
+    originals = at_source(excluded, source, root)
     saved = await read_current(originals.reading(ask), source, recursive, on_page)
     excluded.skipped.update(below(root, relative_to(it, source)) for it in originals.skipped)
     if source not in saved:

@@ -97,6 +97,26 @@ def site(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_copy_from_a_backup_is_as_protected_as_its_original_is_now(site, is_deleted):
+    site.client.put("/vault/secret/pw", b"s3cret", make_parents=True)
+    site.client.put("/vault/public", b"up")
+    file = site.save()
+    site.run("acl", "set", "-r", "/vault/secret", "auth::cdrwa", "-y", **ANN)
+    if is_deleted:
+        site.run("delete", "/vault/secret/pw", **ANN)
+
+    site.restore(file, "--from-path", "/vault", path="/old", **ANN)
+
+    site.run("get", "/old/secret/pw", code=exits.REFUSED)
+    assert site.run("get", "/old/secret/pw", **ANN).stdout.strip() == "s3cret"
+    assert site.run("get", "/old/public").stdout.strip() == "up"
+    site.restore(file, "--from-path", "/vault", path="/stolen", code=exits.REFUSED)
+    site.restore(file, "--from-path", "/vault", "--allow-open", path="/open", **ANN)
+    assert site.run("get", "/open/secret/pw").stdout.strip() == "s3cret"
+
+
+@pytest.mark.slow
 @KINDS
 def test_a_subtree_is_restored_and_the_restore_is_undone(site, kind):
     """Only a backup shows that a znode did not exist, so restoring an export keeps newer znodes."""

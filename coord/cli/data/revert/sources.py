@@ -27,11 +27,12 @@ from coord.revert import past as history
 from coord.revert.exclusions import Exclusions
 from coord.revert.moment import Moment
 from coord.revert.names import ancestors_of, below
+from coord.revert.original_path import with_stricter_acls
 from coord.revert.past import EMPTY, Past, State
 from coord.revert.readable import Export
 from coord.revert.reasons import Reason
 from coord.revert.revisions import Span, format_spans, read_revisions
-from coord.revert.saved import Saved, compare, read_copy
+from coord.revert.saved import Saved, at_source, compare, read_copy
 from coord_client.operations import Kind
 
 if TYPE_CHECKING:
@@ -224,9 +225,23 @@ def from_file(
     if not scope.recursive and saved.znodes[root].stat.children_created:
         notes.append(_NOT_COMPARED.format(scope.path))
     revision = origin.revision if origin.cluster == cluster else 0
+    takes_acls = not (scope.options.keep_acls or scope.options.allow_open)
+    if revision and root != scope.root and takes_acls:
+        guarded = context.call(scope.target, partial(_as_protected_now, scope, saved, revision))
+        if guarded.znodes != saved.znodes:
+            notes.append(f"{root} is more protected now than in the backup, and so is its copy")
+        saved = guarded
     past = to_end(compare(saved, scope.root, current, revision=revision))
     fields = _file_fields(origin, "export" if saved.is_export else "backup", root, cluster)
     return _file_source(scope, past, fields, saved_path, notes)
+
+
+async def _as_protected_now(scope: Scope, saved: Saved, revision: int, client: Client) -> Saved:
+    await client.sync(scope.path)
+    ask, excluded = partial(scope.ask, client), at_source(scope.excluded, saved.root, scope.root)
+    return await with_stricter_acls(
+        ask, saved, revision, excluded, scope.on_page, recursive=scope.recursive
+    )
 
 
 def _file_fields(origin: Origin, kind: str, root: str, cluster: str = "") -> dict[str, Any]:

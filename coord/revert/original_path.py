@@ -1,0 +1,55 @@
+"""Applies the guards of a saved subtree's original path to a copy of it at another path.
+
+A backup can be older than the protection of its values. A copy with the backup's ACLs would then
+publish them, although a revert in place would not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from coord.model.errors import BadArgumentsError
+from coord.model.paths import is_inside
+from coord.model.steps import to_end
+from coord.revert import guards
+from coord.revert.exclusions import Exclusions
+from coord.revert.past import read_current
+from coord.revert.saved import Saved, compare
+from coord.revert.surroundings import Ask, read_last_acls
+
+
+async def with_stricter_acls(
+    ask: Ask,
+    saved: Saved,
+    revision: int,
+    excluded: Exclusions,
+    on_page: Callable[[int], None],
+    *,
+    recursive: bool,
+) -> Saved:
+    """Give each znode of ``saved``, a backup of this cluster at ``revision``, the ACL that a revert
+    in place would choose. ``excluded`` has original paths. Raises a CoordError if none can be
+    chosen."""
+    current = await read_current(excluded.reading(ask), saved.root, recursive, on_page)
+    past = to_end(compare(saved, saved.root, current, revision=revision))
+    to_end(excluded.remove_from(past))
+    past.last_acls = await read_last_acls(ask, past)
+    written = {
+        path: it
+        for path, it in sorted(past.znodes.items())
+        if it.then and not it.then.mode.is_ephemeral and (is_inside(path, saved.root) or not it.now)
+    }
+    guarding = to_end(guards.guards_of(past, saved.root, written, trusts_source=True))
+    choice = to_end(guards.choose(past, written, guarding))
+    undecided = choice.inheriting.union(*choice.undecided.values())
+    if undecided:
+        raise BadArgumentsError(
+            f"nothing was changed: the backup's ACL of {min(undecided)} could open a value that is"
+            " protected now. --keep-acls gives the copy its parent's ACL, and --allow-open the"
+            " backup's"
+        )
+    znodes = dict(saved.znodes)
+    for path, kept in choice.kept.items():
+        if kept.then and path in znodes:
+            znodes[path] = znodes[path]._replace(acl=kept.then.acl)
+    return saved._replace(znodes=znodes)
