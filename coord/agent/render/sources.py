@@ -18,7 +18,6 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from coord.agent.addresses import Addresses
-from coord.agent.omissions import find_omissions
 from coord.agent.render.template import Template
 from coord.agent.tasks import Metric, Report, instance_metrics
 from coord.model.errors import ConnectionLostError, MisuseError, OperationTimeoutError
@@ -114,8 +113,6 @@ class Sources:
         self._watches: dict[Key, Watch] = {}
         self._states: dict[str, ServiceState] = {}
         self._used: set[Key] = set()
-        self._omitted: dict[str, set[str]] = {}
-        """The names of the children that a cache lacks because of their ACLs, by parent."""
 
     async def aclose(self) -> None:
         self._refresher.cancel()
@@ -174,10 +171,6 @@ class Sources:
     async def render(self) -> bytes:
         """Render. Raises CoordError, which is a ConfigError if the template or its data is bad."""
         self.changed.clear()
-        self._omitted = {}
-        for key, watch in list(self._watches.items()):
-            if key[0] == "children" and not watch.is_stale:
-                await self._find_omitted(key)
         current = {key for key, watch in self._watches.items() if not watch.is_stale}
         known = {key: self._value(key) for key in self._used if self._watch_key(key) in current}
         known |= {("resolve", query): ip for query, ip in self._addresses.known.items()}
@@ -234,17 +227,8 @@ class Sources:
         while True:  # Retry if the znode left its parent's cache during the wait.
             watch_key = self._watch_key(key)
             await _wait_current(self._client, await self._watch(watch_key))
-            if key[0] == "children":
-                await self._find_omitted(key)
             if watch_key == self._watch_key(key):
                 return self._value(key)
-
-    async def _find_omitted(self, key: Key) -> None:
-        """Find the unreadable children, which a template must not take for deleted ones."""
-        watch, parent = self._watches[key], key[1]
-        assert isinstance(watch, ChildrenCache)
-        found = await find_omissions(self._client, watch.snapshot(), [parent], lambda _: False)
-        self._omitted[parent] = set(map(name_of, (found.unreadable | found.revealed) - {parent}))
 
     async def _watch(self, key: Key) -> Watch:
         if key in self._watches:
@@ -271,9 +255,7 @@ class Sources:
             return None if watch.node is None else watch.node.data
         if isinstance(watch, ChildrenCache):
             if kind == "children":
-                return sorted(
-                    {*watch.snapshot().children(argument), *self._omitted.get(argument, ())}
-                )
+                return watch.snapshot().children(argument)
             child = watch.get(name_of(argument))
             return None if child is None else child.data
         if kind == "services":

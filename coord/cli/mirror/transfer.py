@@ -10,11 +10,11 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from coord.agent.omissions import Omissions, find_omissions
 from coord.cli.data.protection import Caller
 from coord.cli.data.revert.undo import command_line
 from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory, Options
+from coord.cli.mirror.omissions import Omissions, find_omissions
 from coord.cli.mirror.plan import Files, Plan, Special, Step, below
 from coord.file_lookup import exists
 from coord.model.acl import Acl
@@ -110,7 +110,7 @@ class Pull(Transfer):
         # During an outage, keep the last result, so that a pass can still repair files and reload.
         if self._omissions is None or not self._cache.is_stale:
             self._omissions = await self._find_omissions(snapshot, files)
-        if self._omissions.revealed:
+        if self._omissions.needs_reload:
             self._omissions, self._is_reloading = None, True
             await self._cache.close()
             await self._cache.start(wait=False)

@@ -58,16 +58,13 @@ async def test_the_file_is_updated_when_a_znode_that_the_template_reads_changes(
     assert not renderer.said("not_rendered")
 
 
-async def test_an_unreadable_child_is_not_taken_for_a_deleted_one(client, dest):
+async def test_a_private_child_does_not_stop_the_rendering(client, dest):
     text = "{% for name in children('/c') %}{{ get('/c/' ~ name) }}{% endfor %}"
     await client.create("/c/a", b"1", make_parents=True)
+    await client.create("/c/key", b"2", acl=[Acl(ALL, "digest", digest_id("ops", "x"))])
     async with Renderer(client, dest, text) as renderer:
         await renderer.wait_text("1")
-        await client.create("/c/key", b"2", acl=[Acl(ALL, "digest", digest_id("ops", "x"))])
         await client.set("/c/a", b"3")
-        await renderer.wait_said("not_rendered")
-        assert dest.read_text() == "1"
-        await client.delete("/c/key")
         await renderer.wait_text("3")
 
 

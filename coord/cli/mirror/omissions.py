@@ -25,8 +25,8 @@ class Omissions:
     unreadable: set[str] = field(default_factory=set)
     """The znodes that the client may not read, apart from excluded ones. The snapshot can have such
     a znode, if it was readable before."""
-    revealed: set[str] = field(default_factory=set)
-    """The znodes that have become readable since the cache loaded. No watch event reports that."""
+    needs_reload: bool = False
+    """Whether the cache lacks a znode that has become readable. No watch event reports that."""
     leaves: set[str] = field(default_factory=set)
     """The snapshot's znodes that have no children."""
 
@@ -46,8 +46,7 @@ async def find_omissions(
 
     async def explain(path: str) -> None:
         node = await client.get(path)
-        if node.stat.czxid <= snapshot.revision:
-            found.revealed.add(path)
+        found.needs_reload |= node.stat.czxid <= snapshot.revision
 
     async def read_all(read: Callable[[str], Awaitable[None]], paths: Iterable[str]) -> None:
         wanted = [it for it in paths if not is_excluded(it)]
