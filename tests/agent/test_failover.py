@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from coord.agent import elect
 from coord.agent.checks import Check
 from coord.agent.failover import candidate, handover, predecessor, record
+from coord.agent.failover.commands import Commands, CommandSettings
 from coord.agent.failover.election import Election, Resource
 from coord.agent.failover.watchdog import Watchdog
 from coord.agent.jobs.guardian import now
@@ -353,3 +354,26 @@ async def test_a_host_replaces_the_record_of_another_without_write_on_the_path(c
                 await record.write(client, "/app/db", hold, record.Record(name, name, ""))
             assert (await record.read(client, "/app/db")).identity == name
             assert {it.scheme for it in (await client.get_acl("/app/db/active"))[0]} == {"digest"}
+
+
+async def test_two_late_hosts_both_tell_the_leader_without_write_on_the_path(coord_cluster):
+    acl = [Acl(READ | CREATE | DELETE, "digest", digest_id(it, "pw")) for it in "ab"]
+    for version, name in enumerate("ab"):
+        async with connect(coord_cluster.hosts, auth=[("digest", f"{name}:pw")]) as client:
+            if name == "a":
+                await client.create("/app", acl=acl)
+            async with LeaderElection(client, "/app/db", name) as hold:
+                pass
+            events = []
+            commands = Commands(
+                client, "/app/db", CommandSettings(on_gain="true"), Report(events.append)
+            )
+            commands.gain(hold)
+            await until(events.copy)
+            commands.lose()
+
+            async def is_told(client=client, version=version):
+                stat = await client.exists("/app/db/late")
+                return stat is not None and stat.version == version
+
+            await until(is_told, events.copy)

@@ -16,10 +16,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from coord.agent.failover.election import check_shell_command
+from coord.agent.failover.record import SHARED
 from coord.agent.jobs.holding import hold_environment
 from coord.agent.shell import failure_of
 from coord.agent.tasks import connection_environment
-from coord.model.errors import CoordError, SessionExpiredError
+from coord.model.errors import CoordError, NodeExistsError, NoNodeError, SessionExpiredError
 from coord.model.paths import join
 
 if TYPE_CHECKING:
@@ -179,8 +180,11 @@ class Commands:
     async def _tell_late(self) -> None:
         while True:
             try:
-                await self._client.put(self._late, b"", timeout_s=math.inf)
-            except SessionExpiredError:
+                try:
+                    await self._client.set(self._late, b"", timeout_s=math.inf)
+                except NoNodeError:
+                    await self._client.create(self._late, acl=SHARED, timeout_s=math.inf)
+            except (NodeExistsError, SessionExpiredError):
                 await self._client.back_off(1)
                 continue
             except CoordError as error:

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from coord_client import Client
     from coord_client.recipes import Hold
 
-_SHARED: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CREATORS),)
-"""Lets every participant replace the record, although an election needs no WRITE on its path."""
+SHARED: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CREATORS),)
+"""Lets every participant set a znode, although an election needs no WRITE on its path."""
 NAME: Final = "active"
 
 
@@ -112,7 +112,7 @@ async def write(client: Client, path: str, hold: Hold, own: Record) -> None:
     except TransactionError as error:
         if NoNodeError.code not in error.results:
             raise
-        txn = client.transaction().add(hold.guard()).create(znode, data, acl=_SHARED)
+        txn = client.transaction().add(hold.guard()).create(znode, data, acl=SHARED)
         await txn.commit(math.inf)
 
 
