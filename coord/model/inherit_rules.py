@@ -19,7 +19,8 @@ RECIPE_PATH: Final = Acl(READ | CREATE | DELETE, SCHEME, CREATORS)
 and delete its children."""
 INHERITED: Final[tuple[Acl, ...]] = (Acl(ALL & ~ADMIN, SCHEME, CALLER),)
 """The ACL of a create that names none. The znode copies its parent's ACL, and its creator gets any
-permission that it lacks, except ADMIN. Nobody else gains a permission."""
+permission that it lacks, except ADMIN. A creator without a login gets them for its address, and
+only if it may read the parent."""
 INHERITING_MAX: Final = 2
 """At feature level 7, apply resolves the rules of only this many operations at the end of a
 transaction."""

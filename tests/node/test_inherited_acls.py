@@ -24,7 +24,7 @@ PARENTS = {
     "/open": OPEN,
     "/private": (Acl(ALL, *APP),),
     "/drop-box": (Acl(CREATE, "world", "anyone"), Acl(READ, "sasl", "ann")),
-    "/network": (Acl(CREATE, "ip", "198.51.100.0/24"), Acl(CREATE, "ip", "192.0.2.1")),
+    "/network": (Acl(CREATE | READ, "ip", "198.51.100.0/24"), Acl(CREATE, "ip", "192.0.2.1")),
     "/merging": (Acl(CREATE, *APP), Acl(CREATE | READ, *APP)),
     "/closed": (Acl(READ, "world", "anyone"),),
     "/long": (Acl(CREATE, "world", "anyone"), *(Acl(READ, "sasl", f"{n:020}") for n in range(99))),
@@ -101,6 +101,15 @@ def test_inherited_acls_and_error_codes_are_the_same_while_level_7_is_held():
 
 
 @at_both_levels
+def test_a_drop_box_keeps_an_anonymous_value_from_clients_at_the_same_address(level):
+    single, peers = populated(level)
+    chain = ["/drop-box" + "/n" * depth for depth in range(1, 5)]
+    for write in (inheriting(chain[0]), rq.Multi(tuple(map(inheriting, chain[1:])))):
+        assert peers["anonymous"].call(write).code == 0
+    assert {acl_of(single, it) for it in chain} == {PARENTS["/drop-box"]}
+
+
+@at_both_levels
 @pytest.mark.parametrize(
     ("caller", "parent", "added"),
     [
@@ -112,7 +121,6 @@ def test_inherited_acls_and_error_codes_are_the_same_while_level_7_is_held():
         ("ann", "/drop-box", (Acl(OWN, "sasl", "ann"),)),
         ("ann", "/closed", ()),
         ("root", "/closed", ()),
-        ("anonymous", "/drop-box", (Acl(OWN, "ip", "198.51.100.7"),)),
         ("anonymous", "/network", (Acl(OWN, "ip", "198.51.100.7"),)),
     ],
 )

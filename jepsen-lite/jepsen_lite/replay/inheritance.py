@@ -38,7 +38,8 @@ def inherited(
     elif users:
         entries = (*parent, *users)
     elif rule == DEFAULT_RULE and level >= IN_ORDER_LEVEL:
-        entries = (*parent, *[(added, *it) for it in who if it[0] == "ip"])
+        addresses = [(added, *it) for it in who if it[0] == "ip"]
+        entries = (*parent, *addresses) if permits(parent, MAY_READ, who) else parent
     else:
         return _widened(parent, added, lambda entry: permits((entry,), MAY_CREATE, who))
     return entries if level >= IN_ORDER_LEVEL else tuple(dict.fromkeys(entries))
