@@ -233,6 +233,8 @@ def _refuse(
         choices.append(f"{spell('keep_acls')} writes only the values")
     if all(len(it) > len(root) for it in paths):
         choices.append(f"{spell('exclude')} leaves a znode out")
+    if past.descendants_changed:
+        choices.append(f"{spell('recursive')} includes the descendants, which have changed too")
     problem = reason.format(exposure.listed(paths, len(paths)))
     raise BadArgumentsError(f"nothing was changed: {problem}. Choose: {'; '.join(choices)}")
 

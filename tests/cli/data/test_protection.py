@@ -99,6 +99,16 @@ def test_a_cp_that_only_opens_is_refused_and_names_the_choices(world):
     assert acls(world) == {ANNS}
 
 
+def test_a_revert_that_only_opens_names_the_descendants_that_it_leaves_out(world):
+    good = world.make(app_db=b"good")
+    world.client.set_acl("/app", OWN)
+    assert "--recursive" not in world.revert("/app", good, **ANN, code=exits.REFUSED).stderr
+    world.make(app_db=b"bad")
+    assert "--recursive" in world.revert("/app", good, **ANN, code=exits.REFUSED).stderr
+    world.revert("/app", good, "--recursive", **ANN)
+    assert world.tree() == {"/app": (b"", ANNS), "/app/db": (b"good", OPEN)}
+
+
 @pytest.mark.parametrize("source", ["history", "older server", "export"])
 def test_deleted_znodes_come_back_with_their_last_acls(world, source, tmp_path, monkeypatch):
     words = ["--to", world.make(app_password=b"x", app_public=b"up")]

@@ -176,6 +176,23 @@ def test_a_copy_keeps_the_target_protected_unless_the_box_is_ticked(visit, app):
     assert acl_of(app, "/production/mode") == list(OPEN)
 
 
+def test_a_restore_that_only_opens_offers_to_include_the_descendants(visit, app):
+    app.create("/locked", acl=OPEN)
+    app.create("/locked/rate", b"good", acl=OPEN)
+    app.set("/locked", b"")
+    good = app.exists("/locked").mzxid
+    app.set_acl("/locked", [APP, ANN])
+    app.set("/locked/rate", b"bad")
+    page, dialog = visit("/locked?tab=history")
+    press(page, f"Restore revision {good}")
+    dialog.get_by_text("the only change would be to open /locked").wait_for()
+    dialog.get_by_label("Include descendants").check()
+    dialog.get_by_text("so the stricter ACL is kept").wait_for()
+    press(dialog, "Restore")
+    dialog.wait_for(state="detached")
+    assert (app.get("/locked/rate").data, acl_of(app, "/locked")) == (b"good", [APP, ANN])
+
+
 def test_a_restore_can_protect_a_recreated_parent(visit, app):
     """The application has recreated the parent with the open ACL."""
     app.create("/recreated")

@@ -218,7 +218,7 @@ class RestoreDialog {
     const blocking = BLOCKING.exec(problem.message)?.slice(1).find(Boolean);
     const said = problem.message;
     const choices = CHOICES.exec(said)?.[1] ?? "";
-    for (const name of ["allow_open", "keep_acls"]) if (choices.includes(name)) this.options[name].hidden = false;
+    for (const name of ["allow_open", "keep_acls", "recursive"]) if (choices.includes(name)) this.options[name].hidden = false;
     problem.message = this.inOwnWords(said);
     // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
     const isMistake = this.file && problem.status === 400 && problem.message === said && !this.wanted.exclude.length;
@@ -233,7 +233,7 @@ class RestoreDialog {
   inOwnWords(message) {
     return message
       .replace(/(, or|\. To load all of it at .*,) give from_path .*/, "")
-      .replace(CHOICES, ". Choose below how to treat the ACLs")
+      .replace(CHOICES, ". Choose an option below")
       .replace("set skip_counters", 'select "Do not advance sequence counters"')
       .replace(/^exclude (?=\/)/, "The path to leave out ")
       .replace(". Keeping the present ACLs avoids this", (advice) => (this.options.keep_acls.hidden ? "" : advice));
