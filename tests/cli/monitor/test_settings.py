@@ -9,7 +9,7 @@ import pytest
 from coord.cli.monitor.checks import NOT_CHECKED, OK, WARNING, examine
 from coord.config import OPTIONS, load
 from coord.config.comparison import security_settings, shared_settings
-from tests.cli.monitor.reports import report
+from tests.cli.monitor.reports import report, status_of
 
 EQUAL = [key for key, option in OPTIONS.items() if option.must_be_equal]
 
@@ -39,6 +39,15 @@ def test_a_setting_that_differs_between_servers_is_named_in_a_warning(key, value
     (result,) = _checked(_sent({}), _sent({key: value}))
 
     assert (result.level, result.message.split()[0]) == (WARNING, key)
+
+
+@pytest.mark.parametrize(("version", "advice"), [("0.2.0", "same value"), ("0.1.0", "upgrade")])
+def test_servers_are_not_told_to_adopt_the_default_of_an_older_release(version, advice):
+    other = {"status": status_of(2, version=version), **_sent({"local.trust_loopback": "true"})}
+
+    (result,) = _checked(_sent({}), other)
+
+    assert advice in result.remedy
 
 
 def test_servers_with_kerberos_must_agree_on_principals_without_users():
