@@ -21,8 +21,9 @@ from coord.model.causes import Cause
 EXPIRY_MS: Final = 3 * TEST_INTERVAL_MS
 """A passed test counts for this long."""
 TRANSFER_MS_MAX: Final = 2_000
-"""The longest that a large ping between followers may take, excluding the round trip. If either
-follower became the leader, slower pings would hold up its Raft messages."""
+"""The longest that a large ping between followers may take. If either follower became the leader,
+slower pings would hold up its Raft messages. The round trip counts too, because on such a link the
+small pings that measure it wait behind a large one."""
 _MESSAGE: Final = f"{LARGE_BYTES // 1024} KiB"
 
 Pair = tuple[int, int]
@@ -35,7 +36,6 @@ class LinkTest(NamedTuple):
     age_ms: int | None
     took_ms: int
     losses: int
-    transfer_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class VoterTests:
         for it in speeds["links"]:
             transfer_ms = LARGE_BYTES * 1_000 // it["bytes_per_s"] if it["bytes_per_s"] else 0
             took_ms = it["round_trip_ms"] + transfer_ms
-            links[it["peer"]] = LinkTest(it["tested_ago_ms"], took_ms, it["losses"], transfer_ms)
+            links[it["peer"]] = LinkTest(it["tested_ago_ms"], took_ms, it["losses"])
         # In /readyz, "shortage" is the cause. In a status, it is a message.
         if told.get("shortage_cause", told.get("shortage")) == Cause.DISK:
             # A full disk is not tested, so treat it as passing. ``is_short_alone`` decides whether
@@ -95,7 +95,7 @@ def failed_links(tests: Mapping[int, VoterTests], leader: int) -> dict[Pair, str
         for other, link in own.links.items():
             if link.losses:
                 found[one, other] = f"loses its test messages of {_MESSAGE} to server {other}"
-            elif link.transfer_ms > TRANSFER_MS_MAX and leader not in (one, other):
+            elif link.took_ms > TRANSFER_MS_MAX and leader not in (one, other):
                 took = _seconds(link.took_ms)
                 found[one, other] = f"takes {took} to exchange {_MESSAGE} with server {other}"
             elif link.age_ms is not None and link.age_ms > EXPIRY_MS:

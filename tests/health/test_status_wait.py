@@ -246,12 +246,15 @@ def test_a_transfer_is_advised_only_for_a_slow_leader(server):
 
 
 @pytest.mark.slow
-def test_the_wait_fails_if_all_links_of_one_follower_have_very_low_bandwidth():
+@pytest.mark.parametrize(
+    "measured", [{"bytes_per_s": 5_000}, {"bytes_per_s": 50_000, "round_trip_ms": 2_500}]
+)
+def test_the_wait_fails_if_all_links_of_one_follower_have_very_low_bandwidth(measured):
     """Once the majority depended on that follower, each large ping would stop the writes for
-    seconds.
+    seconds. If the small pings wait behind a large one, the delay is measured as a round trip.
     """
 
     def link(*ends):
-        return {"bytes_per_s": 5_000} if 3 in ends else {}
+        return measured if 3 in ends else {}
 
     assert passes_at(lambda now_ms: cluster(now_ms, link=link)) is None
