@@ -49,6 +49,15 @@ def test_a_missing_device_is_not_reported_as_a_missing_address():
     assert "and then the device" in result.stderr
 
 
+def test_several_addresses_need_a_path():
+    """Hosts that list them in different orders would otherwise run two elections."""
+    result = CliRunner().invoke(root, ["vip", "192.0.2.11/24", "192.0.2.10/24", "absent0"])
+
+    assert result.exit_code == 2
+    assert "need --path" in result.stderr
+    assert "/vips/192.0.2.11" in result.stderr
+
+
 def test_the_address_lifetime_ends_before_the_leadership_does():
     """The kernel accepts only whole seconds, and removes an expired address with a delay."""
     for tenths in range(400):
@@ -294,7 +303,7 @@ async def test_reload_changes_an_address_group_in_place(network, tmp_path):
     def write(*others):
         file.write_text(
             f"[[vip]]\naddress = {['192.0.2.60/24', *others]}\ndevice = 'eth0'\n"
-            f"priority = {100 + len(others)}\n"
+            f"path = '/vips/192.0.2.60'\npriority = {100 + len(others)}\n"
             f"on_gain = 'echo gain $COORD_ADDRESSES >>{tmp_path}/calls'\n"
             f"on_loss = 'echo loss $COORD_ADDRESSES >>{tmp_path}/calls'\n"
         )
@@ -331,7 +340,9 @@ async def test_a_reload_that_changes_the_election_path_warns_and_joins_the_new_e
         process = host.coord("agent", "--config", file, stderr=stream)
     await until(lambda: host.has("192.0.2.63"), log.read_text)
 
-    file.write_text("[[vip]]\ndevice = 'eth0'\naddress = ['192.0.2.62/24', '192.0.2.63/24']")
+    file.write_text(
+        "[[vip]]\ndevice = 'eth0'\naddress = ['192.0.2.62/24', '192.0.2.63/24']\npath = '/moved'"
+    )
     process.send_signal(signal.SIGHUP)
     await until(lambda: host.has("192.0.2.62") and host.has("192.0.2.63"), log.read_text)
     process.terminate()

@@ -28,7 +28,6 @@ def warn_of_moves(old: Elections, new: Elections, report: Report) -> None:
             f"the election for {', '.join(addresses)} has changed from {before} to {path}. This is"
             f" safe if the other hosts' agents use {path} too, or stay stopped until they do. If"
             f" one is still running with {before}, two hosts can have the same address: stop that"
-            " agent, or return this host to that election. To keep an election when the first"
-            " address changes, name it in the key 'path'"
+            " agent, or return this host to that election"
         )
         report.warning("election_changed", text, addresses=addresses, old_path=before, path=path)

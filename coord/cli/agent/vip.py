@@ -36,8 +36,8 @@ class _VipCommand(TaskCommand):
     "--path",
     type=PATH,
     help="The election's znode. Hosts with different paths hold the addresses at the same time,"
-    " which suits only separate networks. Default: /vips/ADDRESS, from the first address. Give"
-    " that path here before you change the list.",
+    " which suits only separate networks. Required with several addresses. Default for one"
+    " address: /vips/ADDRESS.",
 )
 @click.option(
     "--identity",
@@ -94,10 +94,16 @@ def vip_command(
         --on-outage keep --failover-time 3s
     """
     bindings = tuple(parse_binding(each, device) for each in address)
+    default_path = f"/vips/{bindings[0].address.ip}"
+    if path is None and len(bindings) > 1:
+        raise click.UsageError(
+            "several addresses need --path, with the same value on every host; a host that already"
+            f" runs this list without it uses {default_path}"
+        )
     settings = VipSettings(
         bindings=bindings,
         election=Election(
-            path=path or f"/vips/{bindings[0].address.ip}",
+            path=path or default_path,
             session_timeout_s=failover_s - EXPIRY_GRACE_S,
             **election,
         ),

@@ -232,18 +232,18 @@ def _vip(*numbers, path=None, device="eth0", prefix=24):
     return table + (f"path = '{path}'\n" if path else "")
 
 
+ONE, TWO = "/vips/10.0.0.1", "/vips/10.0.0.2"
 EDITS = {
-    "new first address": (_vip(1), _vip(2, 1), [1]),
-    "first address retired": (_vip(1, 2, 3), _vip(2, 3), [2, 3]),
+    "last other address retired": (_vip(1, 2, path=ONE), _vip(2), [2]),
     "new path": (_vip(1), _vip(1, path="/a"), [1]),
     "new path, device and prefix": (_vip(1), _vip(1, path="/a", device="br0", prefix=32), [1]),
-    "moved between tables": (_vip(1, 2) + _vip(3), _vip(1) + _vip(3, 2), [2]),
+    "moved between tables": (_vip(1, 3, path=ONE) + _vip(2), _vip(1) + _vip(2, 3, path=TWO), [3]),
     "new chroot": (_vip(1), f"hosts = '127.0.0.1/a'\n{_vip(1)}", [1]),
-    "new last address": (_vip(1), _vip(1, 2), []),
-    "default path named": (_vip(1), _vip(2, 1, path="/vips/10.0.0.1"), []),
+    "reordered": (_vip(1, 2, path=ONE), _vip(2, 1, path=ONE), []),
+    "default path named": (_vip(1), _vip(2, 1, path=ONE), []),
     "no address kept": (_vip(1), _vip(2), []),
-    "second network": (_vip(1), _vip(1) + _vip(2, 1, device="eth1"), []),
-    "second network retired": (_vip(1) + _vip(2, 1, device="eth1"), _vip(1), []),
+    "second network": (_vip(1), _vip(1) + _vip(2, 1, device="eth1", path=TWO), []),
+    "second network retired": (_vip(1) + _vip(2, 1, device="eth1", path=TWO), _vip(1), []),
 }
 
 
@@ -257,4 +257,9 @@ def test_an_edit_that_moves_a_vip_to_another_election_gives_a_warning(load, old,
 
 
 def test_naming_the_default_path_changes_no_task(load):
-    assert load(_vip(1, 2)).tasks == load(_vip(1, 2, path="/vips/10.0.0.1")).tasks
+    assert load(_vip(1)).tasks == load(_vip(1, path=ONE)).tasks
+
+
+def test_a_table_with_several_addresses_needs_a_path(load):
+    with pytest.raises(ConfigError, match=f"several addresses need path, .* uses {TWO}"):
+        load(_vip(2, 1))
