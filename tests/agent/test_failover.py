@@ -307,6 +307,26 @@ async def test_resource_stops_when_coord_is_killed(coord_cluster, tmp_path):
 
 
 @pytest.mark.integration
+async def test_a_handover_that_a_python_leader_ignores_does_not_blame_the_servers(coord_cluster):
+    async with connect(coord_cluster.hosts) as client:
+        hold = await LeaderElection(client, "/db", "a").campaign()
+        standby = asyncio.create_task(LeaderElection(client, "/db", "b").campaign())
+        await _queued(client, 2)
+        argv = ["handover", "/db", "--wait", "50ms", "--hosts", coord_cluster.hosts]
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "coord", *argv, stderr=asyncio.subprocess.PIPE
+        )
+        message = (await process.communicate())[1].decode()
+
+        assert process.returncode != 0
+        assert "a still leads at /db after 0.05 s. A Python leader ignores" in message
+        assert "coord status" not in message
+        assert hold.is_held
+        assert handover.NAME not in await client.children("/db")
+        standby.cancel()
+
+
+@pytest.mark.integration
 async def test_coord_elect_exits_with_75_after_a_handover_or_a_failed_check(
     coord_cluster, tmp_path
 ):

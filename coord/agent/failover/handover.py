@@ -7,7 +7,14 @@ import contextlib
 import math
 from typing import TYPE_CHECKING, Final
 
-from coord.model.errors import CoordError, NodeExistsError, NoNodeError, RequestError
+from coord.model.causes import Cause
+from coord.model.errors import (
+    CoordError,
+    NodeExistsError,
+    NoNodeError,
+    OperationTimeoutError,
+    RequestError,
+)
 from coord.model.paths import join
 from coord.model.recipes import HOLDER, queue_of
 from coord.model.znode import CreateMode
@@ -47,11 +54,15 @@ async def release_to(hold: Hold, successor: str) -> None:
     await hold.release(math.inf)
 
 
-async def request(client: Client, path: str, successor: str = "") -> tuple[str, str]:
+async def request(
+    client: Client, path: str, successor: str = "", wait_s: float | None = None
+) -> tuple[str, str]:
     """Ask for a handover and wait for it. Returns the identities of the old and the new leader.
 
     Raises RequestError, and changes nothing, if there is no leader, no suitable candidate is
     waiting, or another handover is in progress. If ``successor`` already leads, returns at once.
+    If there is no new leader after ``wait_s``, withdraws the request and raises
+    OperationTimeoutError.
     """
     queue = queue_of(await client.children(path))
     try:
@@ -75,7 +86,27 @@ async def request(client: Client, path: str, successor: str = "") -> tuple[str, 
     except NodeExistsError:
         raise RequestError(f"another handover of {path} is in progress") from None
     try:
-        return old, await _wait_successor(client, path, leader.stat.mzxid)
+        try:
+            async with asyncio.timeout(wait_s):
+                return old, await _wait_successor(client, path, leader.stat.mzxid)
+        except OperationTimeoutError:
+            raise
+        except TimeoutError:
+            pass
+        # This read fails if the servers, and not the leader, are the cause of the timeout.
+        try:
+            current = await client.get(join(path, HOLDER))
+        except NoNodeError:
+            text = f"{old} no longer leads at {path}, but no candidate took over in {wait_s:g} s"
+        else:
+            if current.stat.mzxid != leader.stat.mzxid:
+                return old, current.data.decode(errors="replace")
+            text = (
+                f"{old} still leads at {path} after {wait_s:g} s. A Python leader ignores this"
+                " command: stop it, or have it call hand_over(). A `coord vip`, `coord elect` or"
+                " agent may still be starting or stopping: see its log, or raise --wait"
+            )
+        raise OperationTimeoutError(text).because(Cause.WITHDRAWN)
     finally:
         with contextlib.suppress(CoordError):
             await client.delete(znode, timeout_s=client.cleanup_wait_s or None)

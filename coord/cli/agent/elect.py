@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
@@ -18,10 +17,7 @@ from coord.cli.agent.runner import TaskCommand
 from coord.cli.common import context, output
 from coord.cli.common.arguments import DURATION, path_argument
 from coord.cli.common.checks import check_options
-from coord.model.errors import ConfigError, OperationTimeoutError
-
-if TYPE_CHECKING:
-    from coord_client import Client
+from coord.model.errors import ConfigError
 
 _COMMANDS: Final = ("on_gain", "on_loss", "on_standby")
 _ROLE_ONLY: Final = ("on_outage", "failover_s", "priority", "preempt_after_s")
@@ -88,24 +84,14 @@ def handover_command(target: context.Target, path: str, to: str | None, wait_s: 
     r"""Ask the `coord vip` or `coord elect` that leads at PATH to hand over.
 
     The leader removes its addresses or stops its command or resource, and a waiting candidate is
-    elected. Nothing changes if no healthy candidate is waiting.
+    elected. Nothing changes if no healthy candidate is waiting. A Python leader ignores the
+    request.
 
     \b
     Example:
       coord handover /vips/192.0.2.10 --to lb2
     """
-
-    async def ask(client: Client) -> tuple[str, str]:
-        try:
-            async with asyncio.timeout(wait_s):
-                return await handover.request(client, path, to or "")
-        except OperationTimeoutError:
-            raise
-        except TimeoutError:
-            text = f"{path} has no new leader after {wait_s:g} s; see the leader's log"
-            raise OperationTimeoutError(text) from None
-
-    old, new = context.call(target, ask)
+    old, new = context.call(target, lambda client: handover.request(client, path, to or "", wait_s))
     if target.as_json:
         output.json_line({"path": path, "previous": old, "leader": new})
     else:
