@@ -20,7 +20,8 @@ class SyncService:
     """Keeps one instance of a service registered. Use ``with``, or ``start()`` and ``close()``.
 
     The instance is registered again after a session expiry. An update that raises
-    OperationTimeoutError is still published once the cluster is reachable.
+    OperationTimeoutError is still published once the cluster is reachable. One that raises a
+    ``definite`` error is discarded.
     """
 
     def __init__(self, background: Background, client: Client, inner: Service) -> None:

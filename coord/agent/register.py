@@ -227,6 +227,8 @@ class _Registration:
                 except errors.RequestError as error:
                     message = f"cannot update {self._name}: {error}"
                     self._report.warning("publish_failed", message, **self._fields)
+                    if self._new_failure is None:  # ``Service`` discards a refused change.
+                        self._new_failure = failure
                     await asyncio.sleep(_RETRY_REFUSED_S)
                     self._unpublished.set()
 

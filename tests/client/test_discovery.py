@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.model.acl import ALL, READ
+from coord.model.acl import ALL, READ, WRITE
 from coord.model.instances import decode_instance
 from coord_client import Acl, Catalog, Group, Service, ServiceView, connect, digest_id, errors, sync
 from coord_client.discovery import drain, undrain
@@ -67,6 +67,18 @@ async def test_view_shows_each_change(client, view):
     assert (state.instances, state.lost, state.available) == ((), (), ())
     expected = "unhealthy healthy unhealthy draining unhealthy healthy healthy draining"
     assert [each for each in seen if each] == expected.split()
+
+
+async def test_a_refused_change_is_not_published_with_a_later_one(client, view):
+    async with web(client) as service:
+        await service.update(weight=2)
+        await client.set_acl("/services/web/a", [Acl(ALL - WRITE, "world", "anyone")])
+        with pytest.raises(errors.TransactionError):
+            await service.update(weight=9)
+        await client.set_acl("/services/web/a", [Acl(ALL, "world", "anyone")])
+        await service.update(tags=["x"])
+        (found,) = (await view.wait_for()).available
+        assert (found.weight, found.tags, service.instance.weight) == (2, ("x",), 2)
 
 
 async def test_instances_with_expired_sessions_stay_available_if_no_others_exist(

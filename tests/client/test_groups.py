@@ -321,3 +321,21 @@ async def test_a_refused_leave_is_logged(cluster, caplog) -> None:
         await member.leave()
         assert members_of(cluster, "/g") == ["a"]
         assert "member /g/a: leave refused" in caplog.text
+
+
+@in_virtual_time
+async def test_updates_that_were_not_applied_are_not_published_by_a_rejoin(cluster) -> None:
+    async with client_of(cluster) as client:
+        member = await Group(client, "/g").join("a", b"first")
+        await member.update(b"applied")
+        cluster.down.update(HOSTS)
+        cluster.cut()
+        await settle()
+        updates = (member.update(data, timeout_s=0.1) for data in (b"x", b"y"))
+        failures = await asyncio.gather(*updates, return_exceptions=True)
+        assert [each.definite for each in failures] == [True, True]
+        cluster.down.clear()
+        await client.sync()
+        cluster.remove("/g/a")
+        await until(lambda: "/g/a" in cluster.nodes)
+        assert cluster.nodes["/g/a"].data == b"applied"

@@ -35,7 +35,8 @@ class Service:
     """Keeps one instance of a service registered. Use ``async with``.
 
     The instance is registered again after a session expiry, or if its znode is deleted. A change
-    that times out is still published when the cluster returns.
+    that times out is still published when the cluster returns. A change that raises a ``definite``
+    error is discarded.
 
     :param client: The client whose session is used.
     :param name: The service's name.
@@ -79,6 +80,9 @@ class Service:
         self._leaving: asyncio.Task[None] | None = None
         self._published: bytes | None = None
         self._change(tags=tags, healthy=healthy, meta={} if meta is None else meta)
+        self._kept = self._instance
+        """The record to return to after a refusal. It lacks the changes whose callers are still
+        waiting, because they get the error."""
 
     def __repr__(self) -> str:
         return repr_of(self, self._instance.service, id=self._instance.id)
@@ -121,7 +125,7 @@ class Service:
         finally:
             self._leaving = membership.undoing or self._leaving
         self._membership = membership
-        self._published = data
+        self._published, self._kept = data, self._instance
         self._change()  # Publish changes made during the wait.
         return self
 
@@ -135,11 +139,11 @@ class Service:
         :param timeout_s: The time limit in seconds. None means the client's default.
         """
         if failure is None:
-            self._change(healthy=healthy)
+            await self._update(timeout_s, healthy=healthy)
         else:
             now_ms = time.time_ns() // 1_000_000
-            self._change(healthy=healthy, failure=failure, failure_ms=now_ms if failure else 0)
-        await self._wait_published(timeout_s)
+            failure_ms = now_ms if failure else 0
+            await self._update(timeout_s, healthy=healthy, failure=failure, failure_ms=failure_ms)
 
     async def update(
         self,
@@ -159,18 +163,16 @@ class Service:
         :param timeout_s: The time limit in seconds. None means the client's default.
         """
         given = {"weight": weight, "tags": tags, "backup": backup, "meta": meta}
-        self._change(**{name: value for name, value in given.items() if value is not None})
-        await self._wait_published(timeout_s)
+        fields = {name: value for name, value in given.items() if value is not None}
+        await self._update(timeout_s, **fields)
 
     async def drain(self, timeout_s: float | None = None) -> None:
         """Ask consumers to send no new requests. The caller must keep serving until they react."""
-        self._change(draining=True)
-        await self._wait_published(timeout_s)
+        await self._update(timeout_s, draining=True)
 
     async def undrain(self, timeout_s: float | None = None) -> None:
         """Undo :meth:`drain`. This does not undo an operator's drain."""
-        self._change(draining=False)
-        await self._wait_published(timeout_s)
+        await self._update(timeout_s, draining=False)
 
     async def close(self, timeout_s: float | None = None) -> None:
         """Deregister. After an OperationTimeoutError, this continues in the background."""
@@ -219,7 +221,8 @@ class Service:
         failures = 0
         while True:
             # Drain before leaving, or views would count the instance as lost.
-            data = replace(self._instance, draining=True).encode() if leaving else self._data
+            instance = self._instance
+            data = replace(instance, draining=True).encode() if leaving else self._data
             if data == self._published:
                 return
             self._published = None
@@ -228,16 +231,23 @@ class Service:
             except CoordError as error:
                 is_outage = isinstance(error, ConnectionLostError | OperationTimeoutError)
                 if not is_outage and error.code not in TRANSIENT:
+                    if error.definite:
+                        self._data, self._instance = self._kept.encode(), self._kept
                     raise
                 failures += 1
                 await self._client.back_off(failures)
             else:
-                self._published = data
+                self._published, self._kept = data, instance
 
-    async def _wait_published(self, timeout_s: float | None) -> None:
+    async def _update(self, timeout_s: float | None, **fields: Any) -> None:
+        self._change(**fields)
         if self._publisher is not None and not self._publisher.done():
             what = f"updating instance {self._instance.id}"
-            await give_back(self._client, self._publisher, what, timeout_s)
+            try:
+                await give_back(self._client, self._publisher, what, timeout_s)
+            except (OperationTimeoutError, asyncio.CancelledError):
+                self._kept = replace(self._kept, **fields)
+                raise
 
 
 async def drain(
