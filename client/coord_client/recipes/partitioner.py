@@ -329,7 +329,7 @@ class Partitioner:
             except CoordError as error:
                 cause = cause_of(error) if isinstance(error, TransactionError) else error
                 if isinstance(cause, NoAuthError) and has_offers:
-                    await self._stop_offering(member, cause)
+                    self._stop_offering(cause)
                     continue
                 if isinstance(cause, NoAuthError | TooLargeError):
                     # Staying in the group with an outdated list could leave partitions unowned.
@@ -339,13 +339,10 @@ class Partitioner:
                     log.warning("%r: publishing the new list failed, retrying: %s", self, error)
                 await self._client.back_off(failures)
 
-    async def _stop_offering(self, member: Membership, cause: NoAuthError) -> None:
+    def _stop_offering(self, cause: NoAuthError) -> None:
         log.warning("%r: cannot offer partitions, so they are retried here: %s", self, cause)
         self._offers.after_s = math.inf
         self._offers.end_all()
-        # Even if the write is refused, update() remembers the list and uses it when rejoining.
-        with contextlib.suppress(CoordError):
-            await member.update(encode_names(self._listed()))
 
     async def _start_and_stop(self, tasks: asyncio.TaskGroup, work: Work) -> None:
         """Keep one task running for each partition of this member, even during an outage."""
