@@ -175,9 +175,9 @@ class SyncFollower(Generic[T, R]):
         client. An exception is logged. Changes are merged for a callback that is 1,000 calls
         behind. Returns a function that unregisters the callback.
 
-        Register before ``start()`` to get the initial state too. A LiveConfig does not report its
-        default or the value loaded from its file, even if the znode turns out to hold the same data
-        as the file.
+        Register before ``start()`` to get the initial state too. A LiveConfig reports a return to
+        its default. It does not report the initial default or the value loaded from its file, even
+        if the znode turns out to hold the same data as the file.
         """
         return self._listen(self._inner.on_change, callback, self._new_overflow)
 
@@ -298,8 +298,8 @@ class SyncLiveConfig(SyncFollower[T, T]):
     def value(self) -> T:
         """The last good value. All readers share the object, so do not modify it.
 
-        It can be the default until a good value has been read; see :meth:`require`. Raises
-        MisuseError if there is no value yet, and in a forked child.
+        It is the default while the znode is absent, and until a good value is read; see
+        :meth:`require`. Raises MisuseError if there is no value yet, and in a forked child.
         """
         return self._inner.value
 

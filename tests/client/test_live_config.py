@@ -27,9 +27,7 @@ async def client(coord_cluster):
 
 
 async def test_last_good_value_is_kept(client, tmp_path):
-    """Bad syntax, a wrong field and a deletion are reported as errors and do not change the saved
-    file.
-    """
+    """Bad syntax and a wrong field are reported as errors and do not change the saved file."""
     file = tmp_path / "new" / "limits"
     config = LiveConfig(client, "/c", convert=lambda d: Limits(**d), default=Limits(0), file=file)
     seen, failures = [], []
@@ -42,14 +40,58 @@ async def test_last_good_value_is_kept(client, tmp_path):
         assert await anext(values) == Limits(1)
         await client.put("/c", b"{")
         await client.put("/c", b'{"rat": 2}')
-        await client.delete("/c")
         assert await config.wait_for() == Limits(1)
         assert (config.revision, config.error) == (stat.mzxid, failures[-1])
-    assert [type(each) for each in failures] == [DecodeError, DecodeError, errors.NoNodeError]
+    assert [type(each) for each in failures] == [DecodeError, DecodeError]
     assert seen == [Limits(1)]
     assert [each async for each in values] == []
     assert file.read_bytes() == b'{"rate": 1}'
     assert sys.platform == "win32" or file.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("how", ["delete", "empty"])
+async def test_an_absent_znode_returns_the_value_to_the_default(client, tmp_path, how):
+    """Running and new processes agree, also one that was stopped and has a saved file."""
+    file, stale, seen = tmp_path / "running", tmp_path / "stopped", []
+    stale.write_bytes(b"1")
+    await client.put("/c", b"1")
+    async with (
+        LiveConfig(client, "/c", default=0, file=file) as running,
+        LiveConfig(client, "/c") as without_default,
+    ):
+        running.on_change(seen.append)
+        await until(file.exists)
+        await (client.delete("/c") if how == "delete" else client.put("/c", b""))
+        async with (
+            LiveConfig(client, "/c", default=0) as new,
+            LiveConfig(client, "/c", default=0, file=stale) as restarted,
+        ):
+            for each in (running, new, restarted):
+                await each.wait_for()
+                assert (each.require(), each.source, each.revision) == (0, "default", 0)
+        assert await without_default.wait_for() == 1
+        await until(lambda: not file.exists() and not stale.exists())
+        await client.put("/c", b"1")
+        assert await running.wait_for() == 1
+    assert (seen, file.read_bytes()) == ([0, 1], b"1")
+
+
+async def test_an_unreadable_znode_does_not_count_as_absent(client):
+    await client.put("/c", b"1")
+    async with LiveConfig(client, "/c", default=0) as config:
+        await client.set_acl("/c", [Acl(ADMIN, "world", "anyone")])
+        assert (await config.wait_for(), config.source) == (1, "cluster")
+
+
+def test_an_empty_znode_is_a_value_only_if_it_decodes(coord_cluster):
+    with sync.connect(coord_cluster.hosts) as client:
+        client.put("/c", b"1")
+        with (
+            client.live_config("/c", int, default=7) as number,
+            client.live_config("/c", bytes.decode, default="none") as text,
+        ):
+            client.put("/c", b"")
+            assert (number.require(), text.require()) == (7, "")
 
 
 async def test_use_of_the_default_and_recovery_from_a_bad_value_are_logged(client, caplog):

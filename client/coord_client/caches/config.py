@@ -80,7 +80,10 @@ def _is_toml(data: bytes) -> bool:
         return False
 
 
-def _write(file: Path, data: bytes) -> None:
+def _write(file: Path, data: bytes | None) -> None:
+    if data is None:
+        file.resolve().unlink(missing_ok=True)
+        return
     file.parent.mkdir(parents=True, exist_ok=True)
     replace_file(file.resolve(), data, mode=0o600)  # Replace a symlink's target, not the link.
 
@@ -151,8 +154,10 @@ class _ConfigCache(NodeCache):
 class LiveConfig(Generic[T]):
     """A znode's decoded value, kept current. Use ``async with`` and read ``value``.
 
-    If ``decode`` or ``convert`` raises, or the znode is deleted, the error is reported and the last
-    good value is kept.
+    If ``decode`` or ``convert`` raises, the error is reported and the last good value is kept.
+
+    If the znode is absent, ``value`` returns to ``default`` and ``file`` is removed. An empty znode
+    counts as absent unless it decodes. Without a default, the last good value is kept.
 
     The last good value is saved to ``file``. Until the cluster provides a good value, ``value``
     comes from that file, or else from ``default``. :meth:`require` accepts the default only if the
@@ -162,9 +167,9 @@ class LiveConfig(Generic[T]):
     :param path: The absolute path of the znode.
     :param decode: "json", "toml" or a function of the znode's bytes.
     :param convert: A function that turns the result of ``decode`` into the application's type.
-    :param default: The value to use until one is loaded. It is not decoded or converted. A type
-        checker infers the value's type from it or from ``convert``, so write an empty default as
-        ``dict[str, Any]()``.
+    :param default: The value to use until one is loaded, and while the znode is absent. It is not
+        decoded or converted. A type checker infers the value's type from it or from ``convert``, so
+        write an empty default as ``dict[str, Any]()``.
     :param file: A local file that keeps the last good value for a start during an outage.
     """
 
@@ -193,7 +198,7 @@ class LiveConfig(Generic[T]):
         self._decoder = decoder
         self._convert = convert
         self._file = None if file is None else Path(file).absolute()
-        self._value = default
+        self._value = self._default = default
         self._data: bytes | None = None
         """The bytes that ``_value`` was decoded from."""
         self._source: Source = "default"
@@ -270,8 +275,8 @@ class LiveConfig(Generic[T]):
     def value(self) -> T:
         """The last good value. All readers share the object, so do not modify it.
 
-        It can be the default while the znode is unread, absent or invalid; see :meth:`require`.
-        Raises MisuseError in a forked child, which would never see another value.
+        It is the default while the znode is absent, and until a good value is read; see
+        :meth:`require`. Raises MisuseError in a forked child, which would never see another value.
         """
         self._before_read()
         if not self._has_value():
@@ -291,8 +296,12 @@ class LiveConfig(Generic[T]):
 
         This property stays true during an outage; see :attr:`is_stale`.
         """
-        # Read _source last: _apply, on another thread, sets it before clearing the NoNodeError.
-        return (self._is_absent() and self._has_value()) or self._source != "default"
+        # Another thread sets _source before it clears the NoNodeError, and sets that error before
+        # it resets _source. Checking on both sides of _source covers both changes.
+        return self._stands_in() or self._source != "default" or self._stands_in()
+
+    def _stands_in(self) -> bool:
+        return self._is_absent() and self._has_value()
 
     def _is_absent(self) -> bool:
         return isinstance(self.error, NoNodeError)
@@ -349,7 +358,7 @@ class LiveConfig(Generic[T]):
     def error(self) -> Exception | None:
         """The error that makes the znode unusable, such as DecodeError or NoNodeError, or None.
 
-        The "json" and "toml" decoders reject an empty znode.
+        The "json" and "toml" decoders reject an empty znode. With a default, that is NoNodeError.
         """
         self._before_read()
         return self._cache.error or self._error
@@ -362,7 +371,8 @@ class LiveConfig(Generic[T]):
     def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
         """Call ``callback`` with each new value from the cluster; see Cache.on_change.
 
-        It is not called with the default or the file's value. :meth:`changes` includes those.
+        It is also called when the value returns to the default, but not with the initial default or
+        the file's value. :meth:`changes` includes those.
         """
         self._client.check_process()
         return self._on_change.add(callback)
@@ -424,28 +434,45 @@ class LiveConfig(Generic[T]):
     ) -> None:
         previous_error = self._error
         if node is None:
-            self._error = NoNodeError(f"znode {self.path} does not exist")
-            if update.changes or self._source == "file":
-                self._report(self._error)
-            elif previous_error is None and self._source == "default" and self._has_value():
-                log.info("configuration %s uses its default: %s", self.path, self._error)
+            self._apply_absence("does not exist", was_deleted=bool(update.changes))
             return
         is_new = node.data != self._data
         if is_new:
             try:
                 self._value = value_of(node)
             except DecodeError as error:
-                self._error = error
-                self._report(error)
+                if not node.data and self._default is not NO_DEFAULT:
+                    self._apply_absence("is empty", was_deleted=False)
+                else:
+                    self._error = error
+                    self._report(error)
                 return
         self._data, self._revision = node.data, node.mzxid
         self._source, self._error = "cluster", None
         if previous_error is not None:
             log.info("configuration %s now has a good value, of revision %d", self.path, node.mzxid)
-        if self._file is not None and (self._saving is None or self._saving.done()):
-            self._saving = self._client.spawn(self._save(self._file), "coord-config-save")
+        self._save_soon()
         if is_new:
             self._on_change.call(self._value)
+
+    def _apply_absence(self, state: str, *, was_deleted: bool) -> None:
+        had_value, had_error = self._source != "default", self._error is not None
+        self._error = error = NoNodeError(f"znode {self.path} {state}")
+        has_default = self._default is not NO_DEFAULT
+        if has_default:
+            self._value, self._data, self._revision = self._default, None, 0
+            self._source = "default"
+            self._save_soon()  # A start during an outage must not bring the old value back.
+        if was_deleted or had_value:
+            self._report(error)
+        if has_default and (had_value or not had_error):
+            log.info("configuration %s uses its default: %s", self.path, error)
+        if has_default and had_value:
+            self._on_change.call(self._value)
+
+    def _save_soon(self) -> None:
+        if self._file is not None and (self._saving is None or self._saving.done()):
+            self._saving = self._client.spawn(self._save(self._file), "coord-config-save")
 
     def _report(self, error: Exception) -> None:
         log.warning("configuration %s: %s", self.path, error)
@@ -463,7 +490,7 @@ class LiveConfig(Generic[T]):
             self._data, self._saved, self._source = data, data, "file"
 
     async def _save(self, file: Path) -> None:
-        while (data := self._data) is not None and data != self._saved:
+        while (data := self._data) != self._saved:
             try:
                 await offload(partial(_write, file, data), "coord-config-file")
             except OSError as error:
