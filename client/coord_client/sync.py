@@ -727,8 +727,11 @@ class SyncClient:
 
         ``decode`` is "json", "toml" or a function of the znode's bytes. ``convert`` turns its
         result into the application's type. Your functions run on a worker thread, so they may
-        block. If decoding or converting fails, or the znode is deleted, the error is reported and
-        the last good value is kept.
+        block. If decoding or converting fails, the error is reported and the last good value is
+        kept.
+
+        If the znode is absent, the value returns to ``default`` and ``file`` is removed. An empty
+        znode counts as absent unless it decodes. Without a default, the last good value is kept.
 
         The last good value is saved to ``file``. Until the cluster provides one, the value comes
         from that file, or else from ``default``. ``require()`` accepts the default only if the
