@@ -405,10 +405,9 @@ def _built(values: dict[str, Any], origins: Mapping[str, str]) -> Config:
 def _publishes(values: Mapping[str, Any]) -> str:
     """Resolve "auto" in ``zookeeper.publish_addresses`` to "true" or "false".
 
-    A server that listens on a wildcard address may be in a container or behind NAT, where only some
-    clients can reach its advertised address. It therefore publishes only if reconfig is on.
+    Curator replaces its connect string with the published addresses, and before 5.6 drops its
+    chroot in doing so. Only clients that use reconfig need the addresses.
     """
     if values["zookeeper.publish_addresses"] != "auto":
         return str(values["zookeeper.publish_addresses"])
-    is_direct = not is_everywhere(values["node.client"])
-    return "true" if is_direct or values["zookeeper.reconfig"] else "false"
+    return "true" if values["zookeeper.reconfig"] else "false"

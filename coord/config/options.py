@@ -627,11 +627,11 @@ _ALL: Final = (
         _switch_or_auto,
         "auto",
         "List client addresses in /zookeeper/config, if every server allows it. Curator replaces"
-        " its connect string with them. auto: only if node.client is not a wildcard address or"
-        " zookeeper.reconfig is set.",
+        " its connect string with them. auto: only if zookeeper.reconfig is set.",
         must_be_equal=True,
-        advice="Set it to `false` behind NAT, a proxy or a load balancer, or Curator cannot"
-        " reconnect. Do the same if Curator before 5.6 uses a chroot, which it would drop.",
+        advice="Set it to `true` to let Curator find added servers. Do not publish behind NAT, a"
+        " proxy or a load balancer, where Curator could not reconnect, or if Curator before 5.6"
+        " uses a chroot, which it would drop.",
     ),
     Option(
         "zookeeper.read_only",

@@ -12,17 +12,16 @@ WILDCARD = {"node.client": "0.0.0.0:2181"}
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [
-        ({}, "true"),
+        ({}, "false"),
+        ({"zookeeper.reconfig": "true"}, "true"),
         (WILDCARD, "false"),
         ({**WILDCARD, "zookeeper.reconfig": "true"}, "true"),
         ({**WILDCARD, "zookeeper.publish_addresses": "yes"}, "true"),
-        ({"zookeeper.publish_addresses": False}, "false"),
+        ({"zookeeper.reconfig": "true", "zookeeper.publish_addresses": False}, "false"),
     ],
 )
-def test_a_server_that_may_be_behind_nat_publishes_nothing(settings, expected):
-    """Otherwise Curator would adopt a container's host name and fail to reconnect after session
-    expiry.
-    """
+def test_addresses_are_published_only_on_request_or_with_reconfig(settings, expected):
+    """Curator before 5.6 drops its chroot when it adopts the addresses."""
     base = {"node.id": "1", "node.dir": "d", "cluster.initial": "1=127.0.0.1:2281/node1:2181"}
     flags = {key: (value, "test") for key, value in (base | settings).items()}
 

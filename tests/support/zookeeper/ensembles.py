@@ -59,6 +59,7 @@ class Ensemble(Protocol):
 
 _SETTINGS: Final = {
     "COORD_SESSIONS_TIMEOUT_MS_MIN": f"{SESSION_MS_MIN}ms",
+    "COORD_ZOOKEEPER_PUBLISH_ADDRESSES": "true",
     "COORD_ZOOKEEPER_READ_ONLY": "true",
     "COORD_ZOOKEEPER_SUPER_DIGEST": digest_id("super", SUPER_PASSWORD),
     "COORD_ZOOKEEPER_WORDS": "*",

@@ -54,7 +54,7 @@ def test_default_words_report_the_state_before_and_after_quorum_loss(cluster: Cl
     follower = cluster[followers[0]].client
     assert "zk_synced_followers" not in four_letter_word(follower, b"mntr")
     for node in cluster.nodes.values():
-        line = rf"^server\.{node.id}={node.peer}:\d+:participant;{node.client}$"
+        line = rf"^server\.{node.id}={node.peer}:\d+:participant$"
         assert re.search(line, four_letter_word(follower, b"conf"), re.MULTILINE)
     assert four_letter_word(follower, b"ruok\n") == "imok"
     assert four_letter_word(follower, b"isro") == "rw"
