@@ -15,13 +15,12 @@ from coord.migrate.transactions import CONTAINER_OWNER, TTL_OWNER
 from coord.migrate.usability import warnings
 from coord.migrate.users import Users
 from coord.model.errors import CorruptionError, LimitError, RequestError
-from coord.model.limits import TTL_MS_MAX
+from coord.model.limits import IMPORTED_CLIENT, TTL_MS_MAX
 from coord.model.znode import INT32_MAX, Stat, cversion_of
 from coord.raft.types import Incarnation, Member, NodeId
 from coord.store.datadir.load import Loader
 from coord.store.datadir.restore_revision import START_REVISION_MAX, start_revision
 
-_CLIENT: Final = "imported from ZooKeeper"
 _ZXID_MARGIN: Final = 2**24
 """The minimum gap between ZooKeeper's last zxid and coord's first revision, in case ZooKeeper
 commits more after the copy. A correct clock gives a far higher first revision."""
@@ -147,7 +146,7 @@ def _add_sessions(staging: Staging, loader: Loader, config: Config, reporter: Re
                 f"session {session % 2**64:#x}: its timeout of {timeout_ms} ms is above"
                 f" sessions.timeout_ms_max, {config.sessions.timeout_ms_max}"
             )
-        loader.add_session(session % 2**64, timeout_ms, session_password(session), _CLIENT)
+        loader.add_session(session % 2**64, timeout_ms, session_password(session), IMPORTED_CLIENT)
     return refused
 
 

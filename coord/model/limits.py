@@ -62,6 +62,9 @@ SESSIONS_MAX: Final = 200_000
 LOCAL_SPARE: Final = 16
 """How many connections and sessions the local socket may have beyond the limits, so that a leak
 does not lock out the operator."""
+ZOOKEEPER_CLIENT: Final = "zookeeper"
+IMPORTED_CLIENT: Final = "imported from ZooKeeper"
+"""The client names of ZooKeeper clients' sessions. Apply reads them, so they must never change."""
 HTTP_WATCHES_MAX: Final = 128
 HTTP_WATCH_CLIENT: Final = "http watch"
 """The client name of the sessions that count towards HTTP_WATCHES_MAX."""

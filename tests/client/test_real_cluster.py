@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
+from kazoo.exceptions import NoAuthError as KazooNoAuthError
 
 from coord.model.acl import ALL
 from coord_client import (
@@ -135,8 +136,7 @@ async def test_client_keeps_its_identities_after_its_server_is_killed(real: Clus
             await other.get("/private")
 
 
-def test_lock_rejects_a_path_with_a_real_kazoo_contender(real: Cluster) -> None:
-    """The check works in one direction only: kazoo ignores coord's contenders."""
+def test_a_lock_of_coord_and_a_lock_of_kazoo_exclude_each_other(real: Cluster) -> None:
     theirs = KazooClient(real.hosts)
     theirs.start(timeout=PATIENCE_S)
     try:
@@ -148,13 +148,10 @@ def test_lock_rejects_a_path_with_a_real_kazoo_contender(real: Cluster) -> None:
                 ):
                     with pytest.raises(ForeignPathError, match="lock or election of kazoo"):
                         recipe.acquire(PATIENCE_S)
-            # kazoo ignores our contenders, as docs/guide/recipes.md documents.
-            with (
-                client.lock("/locks/ours"),
-                theirs.Lock("/locks/ours"),
-                pytest.raises(ForeignPathError, match="lock or election of kazoo"),
-            ):
-                client.lock("/locks/ours").acquire_nowait()
+            with client.lock("/locks/ours"), pytest.raises(KazooNoAuthError):
+                theirs.Lock("/locks/ours").acquire(timeout=PATIENCE_S)
+            with theirs.Lock("/locks/ours"):
+                pass
             with client.lock("/locks/ours") as hold:
                 assert hold.is_held
     finally:

@@ -23,7 +23,7 @@ from coord.model.errors import (
     TransactionError,
 )
 from coord.model.events import WatchEvent
-from coord.model.limits import DATA_BYTES_MAX, KIB
+from coord.model.limits import DATA_BYTES_MAX, KIB, ZOOKEEPER_CLIENT
 from coord.model.null_data import NULL_DATA
 from coord.model.paths import REMEMBERED_MAX
 from coord.model.requests import (
@@ -79,7 +79,6 @@ _HANDSHAKE_BYTES_MAX: Final = 1 * KIB
 _SLICED_BYTES: Final = 64 * KIB
 _SLICED: Final = MULTIS | WITH_VECTORS
 _TIMEOUT_MS_MAX: Final = 2**31 - 1
-_CLIENT: Final = "zookeeper"
 
 _HEAD: Final = struct.Struct(">IIiI")
 """Frame length, xid, operation, and the length of the string that most records begin with."""
@@ -223,7 +222,7 @@ class ZooKeeperCodec:
         timeout_ms = min(max(timeout_ms, 1), _TIMEOUT_MS_MAX)
         # Ignore the password for a new session. Some clients send one of arbitrary length.
         secret = secret if session else b""
-        return Connect(session, secret, timeout_ms, max(last_revision, 0), _CLIENT)
+        return Connect(session, secret, timeout_ms, max(last_revision, 0), ZOOKEEPER_CLIENT)
 
     def _frames(self, data: bytes, at: int, decoded: list[Decoded]) -> None:
         """Decode the complete frames from offset ``at``, and buffer the rest. Stop early at a frame

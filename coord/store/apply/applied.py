@@ -49,6 +49,8 @@ class AppliedBatch:
     missing_grants: dict[int, tuple[str, str] | None]
     """The writes that ``Tree.require_role`` refused with NoAuthError, one per session. Maps the
     session (0 if the write had none) to the (access, path) that the user lacked."""
+    refused_contenders: dict[int, str]
+    """Maps the session of a ZooKeeper client to the path of a recipe that it was kept out of."""
     unread: dict[tuple[str, bytes], bytes]
     """The large old values that ``changes`` omits. Maps a change's (path, prev_stat) to the value's
     key in the table ``blobs``. The values stay readable in the tree's file until the next flush."""
@@ -64,6 +66,7 @@ class AppliedBatch:
         self.changes = []
         self.over_quota = {}
         self.missing_grants = {}
+        self.refused_contenders = {}
         self.unread = {}
         self.parts = []
 
@@ -74,6 +77,7 @@ class AppliedBatch:
         self.changes += later.changes
         self.over_quota |= later.over_quota
         self.missing_grants.update(later.missing_grants)
+        self.refused_contenders |= later.refused_contenders
         self.unread |= later.unread
         self.parts += later.parts
 

@@ -215,6 +215,7 @@ class ApplyContext:
         batch.last, batch.term = self.index, term
         batch.changes, batch.unread, batch.over_quota = tree.changes, tree.unread, tree.over_quota
         batch.missing_grants = tree.missing_grants
+        batch.refused_contenders = tree.refused_contenders
         totals.digest += added.digest
         totals.size += added.size
         state = State(

@@ -28,6 +28,7 @@ from coord.model.errors import (
 from coord.model.events import Change, ChangeKind
 from coord.model.features import (
     COUNTERS_LEVEL,
+    FOREIGN_CONTENDERS_LEVEL,
     INHERIT_IN_ORDER_LEVEL,
     INHERIT_LEVEL,
     LEVEL_1,
@@ -38,6 +39,7 @@ from coord.model.features import (
 from coord.model.limits import INLINE_DATA_BYTES_MAX, KIB, SHORT_NAME_BYTES_MAX, TTL_MS_MAX
 from coord.model.operations import OPERATIONS, Effect, role_permissions
 from coord.model.paths import QUOTA, RESERVED, ROOT, sequence_suffix
+from coord.model.recipes import MARK_PREFIX
 from coord.model.znode import (
     CHILDREN_CREATED_MAX,
     INT32_MAX,
@@ -49,6 +51,7 @@ from coord.model.znode import (
 )
 from coord.store.apply import quotas
 from coord.store.apply.acl_copies import AclCopies, is_rule
+from coord.store.apply.foreign_contenders import LEASES, MARK_BYTES_MAX, Contention
 from coord.store.tables.journal_rows import CHANGE_HEAD, pack_change
 from coord.store.tables.records import Records
 from coord.store.tables.schema import (
@@ -136,6 +139,8 @@ OLD_VALUE_BYTES: Final = 256 * KIB
 watch events. Further blobs on disk are listed in ``Tree.unread`` and read on demand."""
 _LOADING_WEIGHT: Final = 16
 """Decoding is slow, so each byte of a large, uncached ACL adds this much to ``Tree.acl_bytes``."""
+_SEARCH_WEIGHT: Final = 4 * KIB
+"""What a search for contenders adds to ``Tree.acl_bytes``, so that a long transaction yields."""
 _ROLE_NEEDS: Final = {
     OPERATIONS[kind].opcode: permission
     for kind, permission in role_permissions(Effect.WRITE, Effect.CONDITION).items()
@@ -158,7 +163,8 @@ class Tree:
 
     ``changes`` collects the whole batch's changes for watchers, and ``row`` the current entry's
     packed changes for the journal. ``limited`` holds the roots of the subtrees with a quota.
-    ``AppliedBatch`` describes ``over_quota``, ``missing_grants`` and ``unread``.
+    ``AppliedBatch`` describes ``over_quota``, ``missing_grants``, ``refused_contenders`` and
+    ``unread``.
     """
 
     __slots__ = (
@@ -167,6 +173,7 @@ class Tree:
         "_blob",
         "_copies",
         "_counters_wrap",
+        "_guards_recipes",
         "_inherits_in_order",
         "_last_parent",
         "_last_parent_key",
@@ -196,6 +203,7 @@ class Tree:
         "over_quota",
         "packed_acl",
         "reap",
+        "refused_contenders",
         "row",
         "session",
         "sessions",
@@ -232,6 +240,7 @@ class Tree:
         """Whether ``inherit`` rules are resolved before their write is applied, as at level 7."""
         self._inherits_in_order = False
         """Whether ``create`` resolves them, as at later levels."""
+        self._guards_recipes = False
         self._copies = AclCopies()
         self.txn = txn
         self.tables = tables
@@ -276,6 +285,7 @@ class Tree:
         self._counters_wrap = level < COUNTERS_LEVEL
         self.inherits_ahead = level == INHERIT_LEVEL
         self._inherits_in_order = level >= INHERIT_IN_ORDER_LEVEL
+        self._guards_recipes = level >= FOREIGN_CONTENDERS_LEVEL
         self._acl_grant = "admin" if level < WRITE_ACL_LEVEL else "write-acl"
 
     def reset(self) -> None:
@@ -283,6 +293,7 @@ class Tree:
         self.row: list[bytes] = []
         self.over_quota: dict[str, str] = {}
         self.missing_grants: dict[int, tuple[str, str] | None] = {}
+        self.refused_contenders: dict[int, str] = {}
         self.acl_bytes = 0
         """The bytes of ACLs processed, plus an equivalent for some other slow work. Even a short
         command can involve a large ACL and so take long. When this count exceeds STEP_ACL_BYTES,
@@ -356,8 +367,9 @@ class Tree:
 
         Order of errors: BadArguments (mode or TTL), TooLarge, InvalidAcl, NoNode (parent), NoAuth
         (CREATE on the parent), Limit (sequence numbers), BadArguments (final path), NodeExists,
-        NoChildrenForEphemerals, QuotaExceeded, InvalidAcl (inherited ACL too long), Limit
-        (ephemerals per session). For the root, NodeExists directly follows InvalidAcl.
+        NoChildrenForEphemerals, NoAuth (a recipe in use), QuotaExceeded, InvalidAcl (inherited ACL
+        too long), Limit (ephemerals per session). For the root, NodeExists directly follows
+        InvalidAcl.
         """
         form = _MODES.get(mode)
         # Gateways propose only modes that they know, so a newer release wrote this entry.
@@ -398,6 +410,13 @@ class Tree:
         key = self._free_key(parent, name, raw, path)
         if parent_record[OWNER_AT:OWNER_END] != _NO_OWNER:
             raise NoChildrenForEphemeralsError(f"{path}: its parent is ephemeral")
+        # A record ends with its data, so most parents are ruled out without another lookup.
+        if (
+            form.ephemeral
+            and self._guards_recipes
+            and (MARK_PREFIX in parent_record[-MARK_BYTES_MAX:] or parent.endswith(LEASES))
+        ):
+            self._refuse_foreign_contender(parent, name)
         if self.limited:
             quotas.check_room(self, raw, 1, length)
         if inherits and (parent_record[FLAGS_AT + 1] or parent_record[FLAGS_AT + 2]):
@@ -695,6 +714,13 @@ class Tree:
                 self.require(self._last_parent.decode(), record, wanted)
             self._last_parent_record = record
         return self._last_parent_record
+
+    def _refuse_foreign_contender(self, parent: bytes, name: bytes) -> None:
+        self.acl_bytes += _SEARCH_WEIGHT
+        contention = Contention(self.txn, self.tables.nodes, self.nodes, self.keys)
+        if recipe := contention.recipe_in_use(self.sessions.get(self.session), parent, name):
+            self.refused_contenders[self.session] = recipe
+            raise NoAuthError(f"{recipe} is in use as a lock, election or semaphore of coord")
 
     def _inherited(self, parent_record: bytes, rule: list[Any]) -> bytes:
         """The stored ACL for a new child of ``_last_parent``. Like ``require``, this method may

@@ -144,7 +144,7 @@ class Model:
         if kind == OPEN_SESSION:
             session = self.index
             self.sessions[session] = ModelSession(generation=1, timeout_ms=args[0], address=args[2])
-            self.tree.open_session(session)
+            self.tree.open_session(session, client=args[3])
         elif kind == ATTACH_SESSION:
             code = self._attach(session, args)
         elif kind == EXPIRE_SESSION:

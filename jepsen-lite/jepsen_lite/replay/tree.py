@@ -42,6 +42,7 @@ from jepsen_lite.replay.codes import (
     TRANSACTION,
     WAITER_MODE,
 )
+from jepsen_lite.replay.foreign_contenders import REFUSING_LEVEL, intrudes
 from jepsen_lite.replay.inheritance import IN_ORDER_LEVEL, inherited, is_rule
 from jepsen_lite.replay.reserved import (
     CONFIG,
@@ -91,6 +92,7 @@ class Tree:
         reads. Empty without ``check_acls``."""
         self.level = 1
         """The cluster's feature level."""
+        self._zookeeper_sessions: set[int] = set()
         self._index = 0
         self._wall_ms = 0
         self._who: Identities = ()
@@ -105,13 +107,16 @@ class Tree:
 
     # --- sessions -------------------------------------------------------------------------------
 
-    def open_session(self, session: int) -> None:
+    def open_session(self, session: int, client: str = "") -> None:
         self.owned[session] = {}
+        if client == "zookeeper":
+            self._zookeeper_sessions.add(session)
 
     def end_session(self, session: int) -> None:
         for path in list(self.owned[session]):
             self._remove(path)
         del self.owned[session]
+        self._zookeeper_sessions.discard(session)
 
     # --- reserved znodes ------------------------------------------------------------------------
 
@@ -233,9 +238,12 @@ class Tree:
             raise _RefusedError(NODE_EXISTS)
         if parent.owner:
             raise _RefusedError(NO_CHILDREN_FOR_EPHEMERALS)
+        owner = session if mode in EPHEMERAL_MODES else 0
+        is_checked = self.level >= REFUSING_LEVEL and owner in self._zookeeper_sessions
+        if is_checked and intrudes(self.nodes, path):
+            raise _RefusedError(NO_AUTH)
         if is_refused(self, path, 1, len(data)):
             raise _RefusedError(QUOTA_EXCEEDED)
-        owner = session if mode in EPHEMERAL_MODES else 0
         index, now = self._index, self._wall_ms
         node = ModelNode(data, acl, index, index, now, now, owner=owner, pzxid=index)
         if mode == WAITER_MODE:

@@ -13,11 +13,13 @@ from jepsen_lite.replay.codes import (
     NO_AUTH,
     NO_NODE,
     OK,
+    OPEN_SESSION,
+    RAISE_FEATURE_LEVEL,
     SET,
     SET_ACL,
     TRANSACTION,
 )
-from tests.system.sim.handmade import WORLD, Handmade
+from tests.system.sim.handmade import WORLD, Handmade, entry
 
 READ_ONLY = ((1, "world", "anyone"),)
 OWN = ((31, "digest", "ann"),)
@@ -105,3 +107,21 @@ def test_children_page_starts_after_the_given_name_and_reports_if_more_follow() 
     code, (names, _, more) = made.model.tree.read("children", "/r", "a", 1)
     assert (code, names, more) == (OK, ["b"], True)
     assert made.model.tree.read("children", "/r", "b", 1)[1][2] is False
+
+
+@pytest.mark.parametrize(("level", "code"), [(7, OK), (8, NO_AUTH)])
+def test_a_zookeeper_client_is_kept_out_of_a_lock_that_has_a_contender(level, code) -> None:
+    made = Handmade()
+    made.open_session()
+    made.create("/l", b"coord recipe lock")
+    made.create("/l/c-", mode=3)
+
+    def apply(*fields):
+        index = made.model.index + 1
+        return made.model.apply(index, 0, entry(index, fields).payload)
+
+    apply(RAISE_FEATURE_LEVEL, 0, 0, 0, 0, None, level)
+    theirs = apply(OPEN_SESSION, 0, 0, 0, 0, None, 10_000, b"", "a", "zookeeper").session
+    assert apply(CREATE, theirs, 1, 1, 0, None, "/l/lock-", b"", WORLD, 3, 0).code == code
+    made.delete("/l/c-0000000000")
+    assert apply(CREATE, theirs, 1, 2, 1, None, "/l/lock-", b"", WORLD, 3, 0).code == OK
