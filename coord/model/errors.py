@@ -348,6 +348,12 @@ class MisuseError(CoordError):
 class ForeignPathError(MisuseError):
     """The recipe's path holds unrelated data or is used by another recipe."""
 
+    child = ""
+    """The name of the child that caused the error, if one did.
+
+    :meta private:
+    """
+
 
 def _index(root: type[CoordError]) -> dict[int, type[CoordError]]:
     found: dict[int, type[CoordError]] = {}

@@ -7,7 +7,8 @@ lock at once. coord's locks, elections and groups therefore check for foreign zn
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from itertools import chain
 from typing import Final
 
 from coord.model.errors import ForeignPathError as ForeignPathError  # noqa: PLC0414
@@ -51,6 +52,11 @@ _KNOWN: Final = tuple(
         (r"_c_[0-9a-f-]{32,36}-.*", "a recipe of Curator"),
     )
 )
+_KAZOO_DIRECTORIES: Final = {"queue": {"entries", "taken"}, "partitioner": {"locks", "party"}}
+"""The children that kazoo's recipes leave behind when their clients stop."""
+_KAZOO_ITEM: Final = re.compile(rf"entry-\d{{3}}-{_NUMBER}")
+_KAZOO_COUNT: Final = re.compile(rb"-?\d+(\.\d+)?")
+_MOVE_GUIDE: Final = "see `coord docs move-from-kazoo`"
 
 
 def sequence_of(name: str) -> int:
@@ -115,13 +121,20 @@ def refuse_beside_members(path: str, names: Iterable[str]) -> None:
             raise _refusal(path, "group", name)
 
 
-def wrong_content(path: str, recipe: str, data: bytes, names: Iterable[str]) -> ForeignPathError:
+def wrong_content(path: str, recipe: str, data: bytes, names: Collection[str]) -> ForeignPathError:
     """Build the error for a path that is used for something else.
 
     ``data`` is quoted only if it is a recipe's marker, because other values may be secrets.
     """
-    for name in names:
-        return _refusal(path, recipe, name)
+    if left := _left_by_kazoo(recipe, data, names):
+        return ForeignPathError(
+            f"{path} holds {left}, which this {recipe} cannot use. Give the {recipe} a new path, "
+            f"or delete {path} once its clients have stopped and you have carried over what it "
+            f"holds; {_MOVE_GUIDE}"
+        )
+    if names:
+        telling = chain(filter(kind_of, names), filter(may_be_foreign_contender, names), names)
+        return _refusal(path, recipe, next(telling))
     article = "an" if recipe[0] in "aeiou" else "a"
     held = repr(data[:40]) if data.startswith(MARK_PREFIX) else "a value"
     return ForeignPathError(
@@ -129,9 +142,23 @@ def wrong_content(path: str, recipe: str, data: bytes, names: Iterable[str]) -> 
     )
 
 
+def _left_by_kazoo(recipe: str, data: bytes, names: Collection[str]) -> str | None:
+    """Describe the persistent state of a kazoo recipe; None if this does not look like one."""
+    if recipe == "counter" and _KAZOO_COUNT.fullmatch(data):
+        return "a number, like a counter of kazoo"
+    if names and all(map(_KAZOO_ITEM.fullmatch, names)):
+        return "a queue of kazoo"
+    for kind, directories in _KAZOO_DIRECTORIES.items():
+        if all(name in names for name in directories):
+            return f"a {kind} of kazoo"
+    return None
+
+
 def _refusal(path: str, recipe: str, name: str) -> ForeignPathError:
-    return ForeignPathError(
+    error = ForeignPathError(
         f"{path} holds {name!r}, {kind_of(name) or 'an unrelated znode'}, which this "
         f"{recipe} cannot exclude. Use separate paths, or use the same recipe in all "
         f"clients of {path}"
     )
+    error.child = name
+    return error

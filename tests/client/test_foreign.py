@@ -6,9 +6,19 @@ import asyncio
 
 import pytest
 
-from coord.model.errors import BadArgumentsError, MisuseError
+from coord.model.errors import BadArgumentsError, MisuseError, OperationTimeoutError
 from coord.model.recipes import kind_of
-from coord_client import ForeignPathError, Group, LeaderElection, Lock
+from coord.model.znode import CreateMode
+from coord_client import (
+    Barrier,
+    Counter,
+    ForeignPathError,
+    Group,
+    LeaderElection,
+    Lock,
+    Partitioner,
+    WorkQueue,
+)
 from tests.support.client.helpers import LOCK_ACLS, before_grant, client_of, settle
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time
@@ -116,6 +126,92 @@ async def test_leaders_iterator_raises_if_the_election_path_has_a_kazoo_znode(
         await client.create(f"/x/{KAZOO}")
         with pytest.raises(ForeignPathError):
             await anext(LeaderElection(client, "/x", "me").leaders())
+
+
+@pytest.mark.parametrize("prefix", [f"{HEX}__lock__", f"_c_{UUID}-latch-", "n_"])
+@pytest.mark.parametrize("data", [b"", b"coord recipe election"])
+@in_virtual_time
+async def test_run_forever_waits_outside_the_queue_until_foreign_contenders_have_left(
+    cluster: MemoryCluster, caplog, prefix: str, data: bytes
+) -> None:
+    async with client_of(cluster) as old, client_of(cluster) as new:
+        await old.create("/x", data)
+        mode = CreateMode.EPHEMERAL_SEQUENTIAL
+        theirs = [(await old.create(f"/x/{prefix}", mode=mode)).path for _ in range(2)]
+        election = LeaderElection(new, "/x", "me")
+        running = asyncio.create_task(election.run_forever(lambda hold: hold.wait_lost()))
+        await asyncio.sleep(1)
+        changes = (await old.get("/x")).stat.cversion
+        await old.delete(theirs[0])
+        await asyncio.sleep(5)
+        assert (await old.get("/x")).stat.cversion == changes + 1
+        assert [f"/x/{name}" for name in await old.children("/x")] == theirs[1:]
+        await old.delete(theirs[1])
+        await asyncio.sleep(1)
+        assert election.is_leader
+        assert caplog.text.count("another library's contenders") == 1
+        running.cancel()
+        await asyncio.wait([running])
+
+
+@in_virtual_time
+async def test_run_forever_ends_if_the_client_closes_while_it_waits_for_kazoo(
+    cluster: MemoryCluster,
+) -> None:
+    async with client_of(cluster) as client:
+        await client.create(f"/x/{KAZOO}", make_parents=True)
+        election = LeaderElection(client, "/x", "me")
+        running = asyncio.create_task(election.run_forever(lambda hold: hold.wait_lost()))
+        await asyncio.sleep(1)
+        assert not running.done()
+    await asyncio.wait_for(running, 1)
+
+
+@in_virtual_time
+async def test_run_forever_raises_for_a_numbered_znode_that_is_no_contender(
+    cluster: MemoryCluster,
+) -> None:
+    async with client_of(cluster) as client:
+        await client.create("/x/n_0000000001", make_parents=True)
+        with pytest.raises(ForeignPathError):
+            await LeaderElection(client, "/x", "me").run_forever(lambda hold: hold.wait_lost())
+
+
+@in_virtual_time
+async def test_errors_name_kazoo_for_the_znodes_that_it_leaves(cluster: MemoryCluster) -> None:
+    async with client_of(cluster) as client:
+        for path in ("/q/entries", "/q/taken", "/r/entry-100-0000000000", "/p/locks", "/p/party"):
+            await client.create(path, make_parents=True)
+        await client.create("/n", b"41")
+        for kind, use in (
+            ("queue", WorkQueue(client, "/q").size),
+            ("queue", WorkQueue(client, "/r").size),
+            ("counter", Counter(client, "/n").get),
+            ("partitioner", lambda: Partitioner(client, "/p", [], "me").run(asyncio.sleep)),
+        ):
+            with pytest.raises(ForeignPathError, match=f"a {kind} of kazoo.* new path"):
+                await use()
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+@in_virtual_time
+async def test_barrier_waits_while_kazoo_has_set_it(cluster: MemoryCluster, is_adopted) -> None:
+    """A waiter must not create the path, because that is how kazoo sets a barrier."""
+    async with client_of(cluster) as client:
+        barrier = Barrier(client, "/b")
+        await barrier.wait()
+        await client.create("/b")
+        with pytest.raises(OperationTimeoutError):
+            await barrier.wait(0)
+        waiting = asyncio.create_task(barrier.wait())
+        await asyncio.sleep(1)
+        if is_adopted:
+            assert await barrier.create()
+            await asyncio.sleep(1)
+        assert not waiting.done()
+        await (barrier.remove() if is_adopted else client.delete("/b"))
+        await asyncio.wait_for(waiting, 1)
+        assert bool(await client.exists("/b")) == is_adopted
 
 
 @in_virtual_time

@@ -110,7 +110,7 @@ async def test_barrier_create_with_an_unknown_outcome_is_not_retried(cluster):
     """A retry would return False, or recreate a barrier that another client has since removed."""
     async with client_of(cluster) as client:
         barrier = Barrier(client, "/b")
-        await barrier.wait()
+        await barrier.remove()
         await assert_in_doubt(cluster, client, barrier.create())
 
 

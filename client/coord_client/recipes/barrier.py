@@ -12,6 +12,7 @@ from typing import Final
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import (
+    BadVersionError,
     CompareError,
     GuardError,
     MisuseError,
@@ -20,18 +21,20 @@ from coord.model.errors import (
     SessionExpiredError,
 )
 from coord.model.paths import name_of
-from coord.model.recipes import sequence_of, wrong_content
+from coord.model.recipes import MARK_PREFIX, sequence_of, wrong_content
 from coord.model.znode import CreateMode
 from coord_client._runtime.log import repr_of
 from coord_client.client import Client
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold
-from coord_client.recipes.repair import report_stray
+from coord_client.recipes.repair import report_stray, warn_once
+from coord_client.recipes.sequence import claim, steps_of
 from coord_client.session import ConnectionState
 from coord_client.statements import ASYNC_ONLY, not_enterable
-from coord_client.values import Created, WatchBatch
+from coord_client.values import Created, Node, WatchBatch
 from coord_client.watches import WatchStream
 
+_MARK: Final = MARK_PREFIX + b"barrier"
 _CLOSED: Final = "closed"
 _ROUND: Final = "round"
 """The znode that holds the sequence number of the last admitted participant."""
@@ -59,10 +62,43 @@ class Barrier:
         """Set the barrier. Returns False if it was already set."""
         try:
             async with self._dir.timeout("create", timeout_s, definite=False):
-                await self._dir.run(lambda: self._dir.create(_CLOSED), at_most_once=True)
+                if self._dir.is_prepared or not await self._adopt():
+                    await self._dir.run(lambda: self._dir.create(_CLOSED), at_most_once=True)
         except NodeExistsError:
             return False
         return True
+
+    async def _adopt(self) -> bool:
+        """If the path is an empty znode, mark it and set the barrier in one transaction, so that
+        its waiters do not pass in between. Return whether it was one."""
+        client, path = self._client, self._dir.path
+        while True:
+            node = await self._node()
+            if node is None:
+                # Save the read with which preparing the path would begin.
+                steps = steps_of(client, path, self.KIND, self._dir.acl or client.default_acl)
+                self._dir.is_prepared = await steps.try_create_path()
+                return False
+            if node.data or node.stat.num_children:
+                self._dir.is_prepared = node.data == _MARK
+                return False
+            try:
+                await self._dir.create(_CLOSED, before=[rq.Set(path, _MARK, node.stat.version)])
+            except (BadVersionError, NoNodeError):
+                continue
+            except SessionExpiredError as error:
+                if not error.definite:
+                    raise
+            else:
+                return True
+
+    async def _node(self) -> Node | None:
+        while True:
+            with contextlib.suppress(SessionExpiredError):
+                try:
+                    return await self._client.get(self._dir.path, timeout_s=math.inf)
+                except NoNodeError:
+                    return None
 
     async def remove(self, timeout_s: float | None = None) -> bool:
         """Release all waiters. Returns False if the barrier was not set."""
@@ -81,20 +117,51 @@ class Barrier:
 
         Raises OperationTimeoutError after ``timeout_s`` (None: no limit). With ``timeout_s=0``, a
         connected client passes a barrier that is not set.
+
+        An empty znode at the path counts as a set barrier, because kazoo and Curator set theirs so.
         """
         if timeout_s == 0 and self._client.state is ConnectionState.CONNECTED:
             async with self._dir.timeout("wait for", None):
-                if await self._dir.run(lambda: self._dir.stat(_CLOSED)) is None:
+                if await self._set_by() is None:
                     return
         async with self._dir.timeout("wait for", timeout_s, waits=True):
-            await self._dir.run(self._wait)
+            while True:
+                with contextlib.suppress(SessionExpiredError):
+                    await self._wait()
+                    return
 
     async def _wait(self) -> None:
-        with self._dir.watch(self._dir / _CLOSED) as changed:
-            first = current = await self._dir.stat(_CLOSED)
-            while first and current and current.czxid == first.czxid:
+        with self._dir.watch(self._dir.path) as changed:
+            first = current = await self._set_by()
+            while first and current and self._is_same_setting(first, current):
+                if current.path == self._dir.path:
+                    warn_once(
+                        self._client,
+                        f"waiting at {current.path}: an empty znode is a barrier that kazoo or "
+                        "Curator has set. If it is not, call remove() on the barrier once",
+                    )
                 await changed()
-                current = await self._dir.stat(_CLOSED)
+                first, current = current, await self._set_by()
+
+    def _is_same_setting(self, before: Created, now: Created) -> bool:
+        is_adopted = before.path == self._dir.path != now.path
+        return is_adopted or now.stat.czxid == before.stat.czxid
+
+    async def _set_by(self) -> Created | None:
+        """The znode that sets the barrier, if any: ``closed``, or the path itself if it is empty.
+
+        This never creates the path, because kazoo and Curator would take that for a set barrier.
+        """
+        while True:
+            with contextlib.suppress(SessionExpiredError):
+                if (node := await self._node()) is None:
+                    return None
+                if not (node.data or node.stat.num_children):
+                    return Created(self._dir.path, node.stat)
+                if node.data != _MARK:
+                    await claim(self._client, self._dir.path, self.KIND, self._dir.acl)
+                stat = await self._dir.stat(_CLOSED) if node.stat.num_children else None
+                return None if stat is None else Created(self._dir / _CLOSED, stat)
 
 
 class _SeenParticipants:

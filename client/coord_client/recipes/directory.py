@@ -52,7 +52,7 @@ class Directory:
         self.acl: Final = checked_acl(acl)
         self._kind = kind
         self._children = children
-        self._is_prepared = False
+        self.is_prepared = False
         self._preparing = asyncio.Lock()
 
     def __truediv__(self, name: str) -> str:
@@ -78,10 +78,10 @@ class Directory:
                 await self._prepare()
                 return await step()
             except NoNodeError:
-                self._is_prepared = False
+                self.is_prepared = False
                 await pause_before_repair(self.client)
             except SessionExpiredError as error:
-                self._is_prepared = False
+                self.is_prepared = False
                 if at_most_once and not error.definite:
                     raise
             attempt += 1
@@ -89,14 +89,14 @@ class Directory:
 
     async def _prepare(self) -> None:
         async with self._preparing:
-            if self._is_prepared:
+            if self.is_prepared:
                 return
             await claim(self.client, self.path, self._kind, self.acl)
             for name in self._children:
                 if await self.stat(name) is None:
                     with contextlib.suppress(NodeExistsError):
                         await self.create(name)
-            self._is_prepared = True
+            self.is_prepared = True
 
     async def stat(self, name: str) -> Stat | None:
         """The stat of a znode, or None. Waits through reconnects."""

@@ -6,17 +6,19 @@ import asyncio
 import contextlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from typing import Final
 
 from coord.model.acl import Acl
 from coord.model.errors import (
     BadArgumentsError,
     CoordError,
+    ForeignPathError,
     MisuseError,
     NoNodeError,
 )
 from coord.model.paths import join
-from coord.model.recipes import HOLDER, refuse_beside_line
+from coord.model.recipes import HOLDER, kind_of, refuse_beside_line
 from coord_client._holds.work import closing_error
 from coord_client._runtime.log import log, repr_of
 from coord_client.arguments import check_function
@@ -24,7 +26,7 @@ from coord_client.client import Client
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import Holder, Lock
 from coord_client.recipes.mistakes import await_work
-from coord_client.recipes.sequence import claim
+from coord_client.recipes.sequence import claim, is_foreign_contender, wait_foreign_contenders_gone
 from coord_client.retry import (
     BACKOFF_MS_MAX,
     STEADY_TERM_MS,
@@ -130,8 +132,11 @@ class LeaderElection(Lock):
 
         ``work`` is cancelled if leadership is lost. If it returns or raises, the candidate resigns
         and campaigns again. An exception is logged, and is followed by a pause that grows
-        to 30 seconds while ``work`` keeps failing. Errors that prevent campaigning and are not
-        temporary, such as NoAuthError and ForeignPathError, are raised.
+        to 30 seconds while ``work`` keeps failing.
+
+        While the path has contenders of another library, such as kazoo, the candidate waits outside
+        the queue. Errors that prevent campaigning and are not temporary are raised, such as
+        NoAuthError, or ForeignPathError if the path has any other use.
         """
         check_function("work", work, is_awaited=True)
         candidacy = Candidacy(self._client, self)
@@ -213,6 +218,7 @@ class Candidacy:
         self._is_closing = is_closing
         self._client = client
         self._election = election
+        self._has_reported_foreign = False
         self._attempts = 0
         """The campaign count that sets the backoff. A long or failed term resets it."""
         self._failures = 0
@@ -235,7 +241,7 @@ class Candidacy:
                 await self._client.back_off(self._attempts)
             self._attempts += 1
             try:
-                leadership = await self._election.campaign()
+                leadership = await self._campaign()
             except CoordError as error:
                 if self._is_closed():
                     break
@@ -245,11 +251,32 @@ class Candidacy:
                     is_reported = True
                     log.warning("%r: campaign failed, retrying: %s", self._election, error)
             else:
-                leadership.defer_release()
-                leadership.enter_block()
-                return leadership
+                if leadership is not None:
+                    self._has_reported_foreign = False
+                    leadership.defer_release()
+                    leadership.enter_block()
+                    return leadership
         if self._client.failure is not None:
             raise self._client.failure
+        return None
+
+    async def _campaign(self) -> Hold | None:
+        """Campaign, or wait until another library's contenders have left and return None.
+
+        The wait is outside the queue, where this candidate would shut that library's clients out.
+        """
+        client, path = self._client, self._election._path
+        try:
+            return await self._election.campaign()
+        except ForeignPathError as error:
+            if not await is_foreign_contender(client, path, error.child):
+                raise
+            if not self._has_reported_foreign:
+                self._has_reported_foreign = True
+                text = "%r: waiting until another library's contenders have left: %r is %s"
+                log.warning(text, self._election, error.child, kind_of(error.child) or "one")
+        await client.work.wait_in_line(path, partial(wait_foreign_contenders_gone, client, path))
+        self._attempts = 1  # A long wait must not lengthen the pause before the takeover.
         return None
 
     @contextlib.contextmanager
