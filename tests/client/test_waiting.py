@@ -95,6 +95,22 @@ async def test_waits_on_queues_and_barriers_can_be_cancelled(client, threads):
         assert isinstance(waiting.exception(), errors.OperationCancelledError)
 
 
+async def test_run_forever_waits_for_a_kazoo_candidate_until_it_leaves_or_is_cancelled(
+    client, threads, caplog
+):
+    theirs = client.create(f"/e/{'0' * 32}__lock__0000000000", make_parents=True).path
+    elections = [client.election("/e", name) for name in ("cancelled", "patient")]
+    runs = [threads.submit(it.run_forever, lambda hold: hold.wait_lost()) for it in elections]
+    await until(lambda: caplog.text.count("another library's contenders") == 2)
+    elections[0].cancel()
+    await until(runs[0].done)
+    client.delete(theirs)
+    await until(lambda: elections[1].is_leader)
+    elections[1].cancel()
+    await until(runs[1].done)
+    assert [it.result() for it in runs] == [None, None]
+
+
 def test_zero_timeout_succeeds_if_no_wait_is_needed_and_otherwise_times_out(client):
     """The OperationTimeoutError is also a TimeoutError."""
     jobs, barrier = client.work_queue("/q"), client.barrier("/b")
