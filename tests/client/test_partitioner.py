@@ -41,6 +41,17 @@ async def member(client, names, identity="one", work=idle, method="run_forever")
             await task
 
 
+@in_virtual_time
+async def test_a_busy_event_loop_needs_fewer_turns_than_partitions_to_start_them(cluster):
+    """Each turn runs all the busy tasks, so a turn for each partition would take quadratic time."""
+    names = [str(number) for number in range(200)]
+    async with client_of(cluster) as client, member(client, []) as one:
+        one.set_partitions(names)
+        for _ in names:
+            await asyncio.sleep(0)
+        assert len(one.owned) == len(names)
+
+
 @pytest.mark.parametrize("method", ["run", "run_forever"])
 @in_virtual_time
 async def test_set_partitions_can_be_driven_by_a_live_config(cluster, method):

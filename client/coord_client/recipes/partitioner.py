@@ -55,6 +55,9 @@ _NOTICE_S: Final = 1.0
 """How long to wait for notice of a lost partition after its work has raised CoordError."""
 _AGREE_S: Final = 1.0
 """How long rebalancing waits for all members to publish the same new list."""
+_HASHES_PER_TURN: Final = 4_096
+"""How much of an assignment is computed in one turn of the event loop. A large assignment must not
+delay heartbeats, but each yield waits for all the busy tasks of the process."""
 _OUTAGE: Final = (ConnectionLostError, OperationTimeoutError, OverloadedError)
 """Errors that indicate an outage rather than faulty work."""
 
@@ -381,10 +384,12 @@ class Partitioner:
     async def _set_share(
         self, earlier: Mapping[str, frozenset[str]], lists: Mapping[str, frozenset[str]]
     ) -> None:
-        owners = {}
+        owners, hashes = {}, 0
         for partition, owner in assign(lists):
             owners[partition] = owner
-            await asyncio.sleep(0)  # A large assignment must not delay heartbeats.
+            if (hashes := hashes + len(lists)) >= _HASHES_PER_TURN:
+                hashes = 0
+                await asyncio.sleep(0)
         self._assigned = {name for name, owner in owners.items() if owner == self._identity}
         moving = self.owned.keys() - self._assigned
         self._kept = moving & may_stay(self._partitions, owners, earlier, lists)
