@@ -47,9 +47,22 @@ class DeadLetter(NamedTuple):
     """The path of the znode that stores the dead letter."""
 
 
+def id_of(name: str, stat: Stat) -> str:
+    """An item's id. Its name can recur after a restore or in a recreated queue, but revisions never
+    go back. The name distinguishes the items of one batch."""
+    return f"{name}-{stat.czxid}"
+
+
+def letter_prefix(item_id: str, attempts: int) -> str:
+    """A dead letter's name without its sequence number. An underscore stands for the id's second
+    hyphen, because the LETTER of every release allows only two."""
+    priority, when, rest = item_id.split("-", 2)
+    return f"{priority}-{when}_{rest}.{attempts}."
+
+
 def letter_of(path: str, data: bytes, stat: Stat) -> DeadLetter:
     """Parse a znode whose name matches LETTER."""
-    item, attempts, _ = name_of(path).split(".")
+    item, attempts, _ = name_of(path).replace("_", "-").split(".")
     return DeadLetter(item, data, int(item[:3]), int(attempts), stat.ctime_ms, path)
 
 
@@ -71,7 +84,7 @@ async def add_items(
     while True:
         with contextlib.suppress(NodeExistsError):
             created = await queue.create_all_below(prefix, values, mode, before, commit=commit)
-            return [name_of(path) for path, _ in created]
+            return [id_of(name_of(path), stat) for path, stat in created]
         # A name is taken, for example by an item that a revert restored. A failed create does not
         # advance the sequence counter, so advance it before retrying.
         await _skip_numbers(queue, skip)

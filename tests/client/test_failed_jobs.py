@@ -217,9 +217,8 @@ async def test_failed_job_gets_a_backoff_even_if_its_worker_thread_is_still_runn
 def test_attempt_and_backoff_records_of_a_removed_item_are_deleted(client, path):
     """An item that is deleted by hand leaves these records behind."""
     queue = client.work_queue(path, backoff_s=3_600)
-    item = queue.put(b"")
-    fail(queue.get())
-    client.delete(f"{path}/items/{item}")
+    queue.put(b"")
+    client.delete(fail(queue.get()).path.replace("/claims/", "/items/"))
     assert queue.get_nowait() is None
     assert client.children(f"{path}/claims") == []
 
@@ -229,7 +228,7 @@ def test_ack_and_retry_fail_without_the_item_but_work_without_its_attempt_count(
     for settle in ("ack", "retry"):
         queue.put(b"")
         job = queue.get()
-        client.delete(f"{path}/items/{job.id}")
+        client.delete(job.path.replace("/claims/", "/items/"))
         with pytest.raises(errors.GuardError, match="deleted"):
             getattr(job, settle)()
         queue.put(b"")

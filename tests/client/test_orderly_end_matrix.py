@@ -192,7 +192,7 @@ async def check_cell(client, hosts, folder, way, recipe, ending, settings=""):
             assert (process.returncode, log().count("Traceback")) == (0, 0), log()
     hold = await take_over(client, path, recipe)
     if recipe == "job" and ending in SIGNALS:
-        assert (hold.id.endswith("0"), hold.attempt) == (True, 1)
+        assert (hold.path.endswith("0"), hold.attempt) == (True, 1)
 
 
 async def check_stopping(client, hosts, folder, name):

@@ -17,6 +17,11 @@ from tests.support.client.virtual import in_virtual_time
 ITEMS = [b"c", b"a", b"b"]
 
 
+def path_of(item_id):
+    """The znode of an item of the queue /q."""
+    return f"/q/items/{item_id.rpartition('-')[0]}"
+
+
 async def drain(queue):
     """Acknowledge the available items, and return their data by id, in the order of delivery."""
     found = {}
@@ -39,7 +44,7 @@ async def test_items_and_transaction_commit_at_one_revision(cluster, count):
         assert created.path == "/own"
         assert list((await client.get_acl("/own"))[0]) == own_acl
         for item in ids:
-            assert (await client.exists(f"/q/items/{item}")).czxid == checkpoint.mzxid
+            assert (await client.exists(path_of(item))).czxid == checkpoint.mzxid
         assert list((await drain(queue)).items()) == list(zip(ids, ITEMS[:count], strict=True))
         with pytest.raises(errors.MisuseError, match="has been committed"):
             await queue.put_all(ITEMS, txn)
@@ -244,7 +249,7 @@ async def test_a_batch_gets_the_acl_of_a_single_item(cluster, perms, acl, count)
         await client.create("/app", acl=acl_of(perms))
         queue = WorkQueue(client, "/app/q", acl=acl)
         ids = [await queue.put(b"single"), *await queue.put_all(ITEMS[:count])]
-        single, *batch = [(await client.get_acl(f"/app/q/items/{item}"))[0] for item in ids]
+        single, *batch = [(await client.get_acl(f"/app{path_of(item)}"))[0] for item in ids]
         assert batch == [single] * count
         assert tuple(single) != OPEN
         assert list(await drain(WorkQueue(consumer, "/app/q"))) == ids
@@ -257,7 +262,7 @@ async def test_a_repeated_batch_gets_the_acl_that_another_client_has_just_set(cl
         await queue.put_all(ITEMS)
         await admin.set_acl("/q/items", acl)
         for item in await queue.put_all(ITEMS):
-            assert list((await client.get_acl(f"/q/items/{item}"))[0]) == acl
+            assert list((await client.get_acl(path_of(item)))[0]) == acl
 
 
 def test_the_blocking_client_reads_the_items_on_the_calling_thread(cluster):

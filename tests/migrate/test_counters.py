@@ -82,7 +82,7 @@ async def test_locks_and_queues_keep_their_order_when_sequence_numbers_pass_int3
 
         queue, jobs = WorkQueue(client, "/queue"), [b"a", b"b", b"c", b"d"]
         ids = [await queue.put(data) for data in jobs]
-        assert ids[-1].endswith(str(LAST + 2))
+        assert f"-{LAST + 2}-" in ids[-1]
         for data in jobs:
             async with await queue.get() as job:
                 assert job.data == data

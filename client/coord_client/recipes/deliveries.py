@@ -1,8 +1,8 @@
 """Delivery counts, backoff and dead letters of a work queue.
 
-Persistent znodes in ``claims`` describe a delivered item. ``<id>.attempts`` holds the attempt
+Persistent znodes in ``claims`` describe a delivered item. ``<item>.attempts`` holds the attempt
 count. The count is written together with each claim, so it includes attempts that end in a crash.
-``<id>.after<time>`` marks a backoff. The end time is in the name, so that consumers learn it by
+``<item>.after<time>`` marks a backoff. The end time is in the name, so that consumers learn it by
 listing ``claims``. To update these znodes, a consumer deletes and recreates them, which needs no
 WRITE permission.
 
@@ -29,12 +29,12 @@ from coord.model.errors import (
 )
 from coord.model.paths import parent_of
 from coord.model.recipes import sequence_of
-from coord.model.work_queues import LETTER, DeadLetter, letter_of
+from coord.model.work_queues import LETTER, DeadLetter, id_of, letter_of, letter_prefix
 from coord.model.znode import CreateMode
 from coord_client._runtime.log import log
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.repair import report_stray
-from coord_client.values import Created
+from coord_client.values import Created, Node
 
 T = TypeVar("T")
 
@@ -107,7 +107,7 @@ class Deliveries:
                 await self._check_no_backoff(item)
         if count is not None or item in self._interrupted:
             node = await queue.client.get(queue / f"items/{item}", timeout_s=math.inf)
-            # Ignore counts older than the item: they belong to a deleted item with the same id.
+            # Ignore counts older than the item: they belong to a deleted item of the same name.
             if count is not None and count.data.isdigit() and count.stat.czxid > node.stat.czxid:
                 previous = int(count.data)
             attempt, revision = self._interrupted.get(item, (0, 0))
@@ -115,7 +115,7 @@ class Deliveries:
                 previous = max(previous, attempt)
             if previous >= self.max_attempts:
                 unclaimed = rq.Compare(queue / f"claims/{item}", "exists", "=", False)
-                await self.give_up(item, node.data, previous, (unclaimed, *clearing))
+                await self.give_up(item, node, previous, (unclaimed, *clearing))
                 return None
         return Delivery(self, item, previous + 1, clearing)
 
@@ -131,16 +131,16 @@ class Deliveries:
             raise CompareError(f"another consumer has taken {item}")
 
     async def give_up(
-        self, item: str, data: bytes, attempts: int, before: Iterable[rq.Operation]
+        self, item: str, node: Node, attempts: int, before: Iterable[rq.Operation]
     ) -> None:
         """Move an item to the dead letters, in one transaction with the operations ``before``."""
-        queue = self.queue
+        queue, job = self.queue, id_of(item, node.stat)
         with contextlib.suppress(NodeExistsError):
             await queue.create("dead")
         before = (*before, rq.Delete(queue / f"items/{item}", -1))
         mode = CreateMode.PERSISTENT_SEQUENTIAL
-        await queue.create(f"dead/{item}.{attempts}.", data, mode, before=before)
-        log.warning("job %s of %s is a dead letter after attempt %d", item, queue.path, attempts)
+        await queue.create(f"dead/{letter_prefix(job, attempts)}", node.data, mode, before=before)
+        log.warning("job %s of %s is a dead letter after attempt %d", job, queue.path, attempts)
 
     async def remove_orphans(self, claims: Claims, items: set[str]) -> None:
         """Delete some attempt and backoff znodes whose item is gone. ``items`` are known to
@@ -228,12 +228,12 @@ class Delivery:
                 raise
         return await remove(())
 
-    async def fail(self, data: bytes, now_ms: int, release: tuple[rq.Operation, ...]) -> bool:
+    async def fail(self, node: Node, now_ms: int, release: tuple[rq.Operation, ...]) -> bool:
         """Record a backoff or a dead letter, in one transaction with ``release``, which ends the
         claim. If neither applies, commit nothing and return False."""
         policy, item = self._deliveries, self._item
         if self.attempt >= policy.max_attempts:
-            await self.settle(lambda more: policy.give_up(item, data, self.attempt, release + more))
+            await self.settle(lambda more: policy.give_up(item, node, self.attempt, release + more))
         elif backoff_ms := policy.backoff_ms(self.attempt):
             await self._queue.create(f"claims/{item}.after{now_ms + backoff_ms}", before=release)
         else:

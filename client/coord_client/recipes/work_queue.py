@@ -19,10 +19,8 @@ from coord.model import requests as rq
 from coord.model.acl import READ_ONLY, Acl
 from coord.model.errors import (
     BadArgumentsError,
-    CompareError,
     CoordError,
     GuardError,
-    NodeExistsError,
     NoNodeError,
     SessionExpiredError,
     TooLargeError,
@@ -32,7 +30,15 @@ from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.paths import name_of
 from coord.model.recipe_steps import Commit, cause_of, raise_failed_guard
 from coord.model.types import ReadLevel
-from coord.model.work_queues import FEW_ITEMS, ITEM, WORK_QUEUE, DeadLetter, add_items, requeue
+from coord.model.work_queues import (
+    FEW_ITEMS,
+    ITEM,
+    WORK_QUEUE,
+    DeadLetter,
+    add_items,
+    id_of,
+    requeue,
+)
 from coord_client._holds.cache_waits import naming_copies
 from coord_client._holds.work import is_shutdown
 from coord_client._runtime.log import repr_of
@@ -42,6 +48,7 @@ from coord_client.client import Client
 from coord_client.defaults import BACKOFF_S
 from coord_client.operations import Kind
 from coord_client.recipes.batches import checked_batch, commit_with, too_large
+from coord_client.recipes.claim_order import ClaimOrder, Overlapping
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold, release_on_exit
@@ -49,14 +56,11 @@ from coord_client.recipes.repair import report_stray
 from coord_client.session import ConnectionState
 from coord_client.statements import ASYNC_ONLY, enterable, not_enterable
 from coord_client.transaction import Operations
-from coord_client.values import Created
+from coord_client.values import Created, Node
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999
 DELAY_S_MAX: Final = 10**9
-_SPARE_NAMES: Final = 32
-"""How many extra names to list per page, in case other consumers claim the first items."""
-_ATTEMPTS_IN_ORDER: Final = 3
 _SIGNAL_S: Final = 0.1
 
 
@@ -108,21 +112,23 @@ class Job(Hold):
     __enter__ = ASYNC_ONLY
 
     def __init__(
-        self, queue: Directory, claim: Created, data: bytes, delivery: Delivery | None = None
+        self, queue: Directory, claim: Created, item: Node, delivery: Delivery | None = None
     ) -> None:
         super().__init__(queue.client, claim, claim.path)
         self._queue = queue
         self._claim = claim
+        self._item = item
         self._claimed_at_ms = queue.client.clock_ms()
         self._is_settled = self._is_removed = self._has_failed = self._is_interrupted = False
         self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
         self.attempt: Final = self._delivery.attempt
         """The number of this attempt, from 1. :class:`Job` says which attempts are not counted."""
-        self.id: Final = name_of(claim.path)
-        """The item's id, as :meth:`WorkQueue.put` returns it. A redelivered item keeps its id."""
+        self.id: Final = id_of(name_of(item.path), item.stat)
+        """The item's id, as :meth:`WorkQueue.put` returns it. A redelivered item keeps its id. No
+        other item of the queue ever gets it, even after a restore or the queue's deletion."""
         self.priority: Final = int(self.id[:3])
         """The item's priority. A lower number is delivered first."""
-        self.data: Final = data
+        self.data: Final = item.data
         """The item's content."""
 
     async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
@@ -186,9 +192,8 @@ class Job(Hold):
                 raise GuardError(lost)
             # Do not warn of a lost hold if a watch reports the removal before the reply arrives.
             self.log_as("")
-            item = self._queue / f"items/{self.id}"
             async with self._queue.timeout(f"{verb} a job of", timeout_s, definite=False):
-                yield self.guard(), rq.Delete(item, -1), rq.Delete(self.path, -1)
+                yield self.guard(), rq.Delete(self._item.path, -1), rq.Delete(self.path, -1)
             self._is_removed = True
             # The item is gone, so the release need not wait for work that outlasts the block.
             self.work.let_go()
@@ -235,7 +240,7 @@ class Job(Hold):
             now_ms = self._claim.stat.ctime_ms + self._client.clock_ms() - self._claimed_at_ms
             with contextlib.suppress(CoordError):
                 release = (self.guard(), rq.Delete(self.path, -1))
-                if await self._delivery.fail(self.data, now_ms, release):
+                if await self._delivery.fail(self._item, now_ms, release):
                     return
         await super()._release()
 
@@ -315,6 +320,7 @@ class WorkQueue:
         self._client = client
         self._dir = Directory(client, path, self.KIND, acl, "items", "claims")
         self._deliveries = Deliveries(self._dir, max_attempts, backoff_s)
+        self._order = ClaimOrder(client.spread)
         self._time_ms = 0
         """The latest reading of the cluster's clock."""
         self._offset_ms = math.inf
@@ -480,8 +486,13 @@ class WorkQueue:
 
     async def _take(self) -> Job | int | None:
         """Claim an available item, or return the next due time (cluster clock, ms), if any."""
+        with self._order.search() as overlapping:
+            return await self._search(overlapping)
+
+    async def _search(self, overlapping: Overlapping) -> Job | int | None:
         claims = Claims(await self._client.children(self._dir / "claims", timeout_s=math.inf))
-        limit = min(len(claims.held) + len(claims.backoffs) + _SPARE_NAMES, PAGE_CHILDREN_MAX)
+        wanted = self._order.names_wanted
+        limit = min(len(claims.held) + len(claims.backoffs) + wanted, PAGE_CHILDREN_MAX)
         after, more = "", True
         delayed: list[int] = []
         seen: set[str] = set()
@@ -504,24 +515,11 @@ class WorkQueue:
                     delayed.append(due_ms)
                 else:
                     available.append(name)
-            if job := await self._claim_any(available, claims):
+            claim = partial(self._claim, claims=claims)
+            if job := await self._order.claim_any(available, overlapping, claim):
                 return job
         await self._deliveries.remove_orphans(claims, seen)
         return min(delayed, default=None)
-
-    async def _claim_any(self, names: list[str], claims: Claims) -> Job | None:
-        """Claim one of the items, or return None. After a few misses, pick at random within a
-        priority. If n consumers all tried the same order, they would collide about n² times."""
-        attempts = 0
-        while names:
-            name = names[0]
-            if (attempts := attempts + 1) > _ATTEMPTS_IN_ORDER:
-                peers = [each for each in names if each[:3] == name[:3]]
-                name = peers[int(self._client.spread() * len(peers))]
-            if job := await self._claim(name, claims):
-                return job
-            names.remove(name)
-        return None
 
     async def _page(self, after: str, limit: int) -> tuple[list[str], bool]:
         # A session-level read is fresh enough, because it follows a linearizable read of the
@@ -539,22 +537,22 @@ class WorkQueue:
             await self._client.submit(request._replace(after="~"), Kind.READ)
 
     async def _claim(self, name: str, claims: Claims) -> Job | None:
+        """Claim an item, or return None if it has become a dead letter instead. Raises
+        CompareError, NodeExistsError or NoNodeError if another consumer was faster."""
         item = self._dir / f"items/{name}"
-        with contextlib.suppress(CompareError, NodeExistsError, NoNodeError):
-            if (delivery := await self._deliveries.next_of(name, claims)) is None:
-                return None
-            claiming = self._dir.ephemeral(
-                f"claims/{name}", before=delivery.operations, undo=delivery.take_back
-            )
-            async with claiming as claim:
-                node = await self._client.get(item, level=ReadLevel.SESSION, timeout_s=math.inf)
-                await self._client.copies.wait_current()
-                job = Job(self._dir, claim, node.data, delivery)
-                if not job.is_held:
-                    raise SessionExpiredError(f"the claim of {item} was lost")
-                job.log_as(f"the job {name} of {self._dir.path}")
-                return job
-        return None
+        if (delivery := await self._deliveries.next_of(name, claims)) is None:
+            return None
+        claiming = self._dir.ephemeral(
+            f"claims/{name}", before=delivery.operations, undo=delivery.take_back
+        )
+        async with claiming as claim:
+            node = await self._client.get(item, level=ReadLevel.SESSION, timeout_s=math.inf)
+            await self._client.copies.wait_current()
+            job = Job(self._dir, claim, node, delivery)
+            if not job.is_held:
+                raise SessionExpiredError(f"the claim of {item} was lost")
+            job.log_as(f"the job {job.id} of {self._dir.path}")
+            return job
 
     async def _is_due(self, due_ms: int) -> bool:
         if due_ms > self._time_ms and self._wait_s(due_ms) == 0:

@@ -19,7 +19,7 @@ with sync.connect(sys.argv[1], session_timeout_s=60) as client:
     queue = client.work_queue("/q")
     while job := queue.get_nowait():
         with job:
-            print(job.id, job.data.decode())
+            print(job.path.rpartition("/")[2], job.data.decode())
 """
 
 
@@ -34,7 +34,8 @@ async def test_released_consumer_takes_batches_from_a_released_server(released_s
             for batch in ("ba", "edcgf"):
                 txn = client.transaction().add(leadership.guard()).put("/checkpoint", b"")
                 ids = await WorkQueue(client, "/q", acl=OPEN).put_all(map(str.encode, batch), txn)
-                expected += map(" ".join, zip(ids, batch, strict=True))
+                names = (each.rpartition("-")[0] for each in ids)
+                expected += map(" ".join, zip(names, batch, strict=True))
         consumer = await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", CONSUMER, server.client),
             env=released_source.process_environment,

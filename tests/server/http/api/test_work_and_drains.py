@@ -107,7 +107,7 @@ async def test_a_requeued_dead_letter_reaches_a_waiting_consumer(api, client):
 
     job = await waiting
     assert (job.id, job.data, job.priority, job.attempt) == (made["id"], b"\xff", 7, 1)
-    assert (await client.get_acl(f"/q/items/{job.id}"))[0] == ANNS
+    assert (await client.get_acl(job.path.replace("/claims/", "/items/")))[0] == ANNS
     assert await queue.dead_letters() == []
 
 
