@@ -20,5 +20,5 @@ def main(hosts: str = "127.0.0.1:2181") -> None:
 
 
 if __name__ == "__main__":
-    exit_on_sigterm(status=143)  # An interrupted run has not succeeded.
+    exit_on_sigterm()
     main(*sys.argv[1:])

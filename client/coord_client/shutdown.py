@@ -47,22 +47,21 @@ def run(
     *,
     debug: bool | None = None,
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
-    sigterm_status: int = 0,
+    sigterm_status: int = 143,
 ) -> T:
     """Run ``main`` like ``asyncio.run``, and shut down cleanly on SIGTERM.
 
     The signal cancels ``main``, so that its ``async with`` blocks wait for their work, release
     their locks and close the client. Unless ``main`` fails, this function then raises
-    ``SystemExit(sigterm_status)``. Pass 143 to count an interrupted run as failed. Another SIGTERM,
-    a second or more later, kills the process. Ctrl-C also cancels ``main``; if that cancellation
-    propagates, it becomes ``SystemExit(130)``.
+    ``SystemExit(sigterm_status)``. Another SIGTERM, a second or more later, kills the process.
+    Ctrl-C also cancels ``main``; if that cancellation propagates, it becomes ``SystemExit(130)``.
 
     Raises MisuseError outside the main thread and in a running event loop.
 
     :param main: The program's main coroutine.
     :param debug: Sets the event loop's debug mode, as for ``asyncio.run``.
     :param loop_factory: Creates the event loop, as for ``asyncio.Runner``.
-    :param sigterm_status: The exit status after SIGTERM.
+    :param sigterm_status: The exit status after SIGTERM. Pass 0 to report the stop as a success.
     """
     given: object = main
     if not asyncio.iscoroutine(given):
@@ -120,17 +119,16 @@ def run(
     raise SystemExit(sigterm_status)
 
 
-def exit_on_sigterm(*, status: int = 0) -> None:
+def exit_on_sigterm(*, status: int = 143) -> None:
     """Make SIGTERM raise ``SystemExit(status)`` in the main thread of a blocking program.
 
     Its ``with`` blocks then release their locks and close the client. Work on other threads sees
-    ``is_held`` turn False, but its locks are not released while it runs. Pass 143 if an interrupted
-    run should count as failed. Another SIGTERM, a second or more later, kills the process. Forked
-    children do not inherit the handler.
+    ``is_held`` turn False, but its locks are not released while it runs. Another SIGTERM, a second
+    or more later, kills the process. Forked children do not inherit the handler.
 
     Raises MisuseError outside the main thread and in a running event loop.
 
-    :param status: The exit status after SIGTERM.
+    :param status: The exit status after SIGTERM. Pass 0 to report the stop as a success.
     """
     _check_caller("exit_on_sigterm()", "start the program with coord_client.run(main()) instead")
     _check_status(status)

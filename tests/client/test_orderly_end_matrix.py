@@ -189,7 +189,9 @@ async def check_cell(client, hosts, folder, way, recipe, ending, settings=""):
         assert not settings or "saved" in log(), "the program closed its database too early"
         assert (await client.why_session(session))["reason"]["kind"] == "closed", log()
         if SIGNALS.get(ending) != signal.SIGINT:
-            assert (process.returncode, log().count("Traceback")) == (0, 0), log()
+            # With "fork", the signal goes to a child of the process.
+            status = 143 if ending in (*SIGNALS, "handover") and way != "fork" else 0
+            assert (process.returncode, log().count("Traceback")) == (status, 0), log()
     hold = await take_over(client, path, recipe)
     if recipe == "job" and ending in SIGNALS:
         assert (hold.id.endswith("0"), hold.attempt) == (True, 1)
@@ -204,7 +206,7 @@ async def check_stopping(client, hosts, folder, name):
         await take_over(client, f"/{name}", "election" if "leader" in name else "lock")
         process.stdin.close()
         await until(lambda: process.poll() is not None, log)
-        assert process.returncode == 0, log()
+        assert process.returncode == (143 if "sigterm" in name else 0), log()
         assert "leader" in name or "Traceback" not in log(), log()
 
 

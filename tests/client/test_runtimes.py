@@ -25,7 +25,7 @@ def cluster():
         yield started
 
 
-def run(program, cluster, folder, *arguments):
+def run(program, cluster, folder, *arguments, status=0):
     """Run one of the programs, which make their own assertions. It must write nothing to stderr."""
     hosts = cluster.hosts.replace("127.0.0.1", "localhost")
     outcome = subprocess.run(
@@ -37,7 +37,7 @@ def run(program, cluster, folder, *arguments):
         timeout=150,
         check=False,
     )
-    assert (outcome.returncode, outcome.stdout, outcome.stderr) == (0, "done\n", "")
+    assert (outcome.returncode, outcome.stdout, outcome.stderr) == (status, "done\n", "")
 
 
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
@@ -49,7 +49,7 @@ def test_blocking_client_works_under_gevent_and_eventlet(library, patched, clust
 
 def test_sigterm_in_the_greenlet_of_a_scheduled_run_stops_the_program(cluster, tmp_path):
     """The signal must not end only that run, which would count as a success."""
-    run("green_sigterm", cluster, tmp_path)
+    run("green_sigterm", cluster, tmp_path, status=143)
 
 
 @needs_fork

@@ -58,7 +58,7 @@ def test_sigterm_ends_the_session(cluster, style):
     """Otherwise the election would have no leader until the session expired."""
     with candidate(cluster.hosts, style, f"/{style}") as process:
         assert process.stdout.readline() == "leading\n"
-        assert stop(process) == (0, "")
+        assert stop(process) == (143, "")
     assert not cluster.sessions()
     with sync.connect(cluster.hosts) as client:
         assert client.election(f"/{style}", "new").acquire_nowait() is not None
@@ -76,7 +76,7 @@ def test_work_in_a_thread_can_finish_after_sigterm(cluster, style):
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(0.5)  # A client that overlooks the work closes meanwhile.
         assert process.communicate(timeout=30) == ("finished\n", "")
-    assert process.returncode == 0
+    assert process.returncode == 143
     assert not cluster.sessions()
 
 
@@ -86,7 +86,7 @@ def test_work_of_a_hold_granted_after_sigterm_is_stopped_too(cluster, style):
     """Otherwise it would run until SIGKILL."""
     with candidate(cluster.hosts, style, f"/{style}") as process:
         assert process.stdout.readline() == "leading\n"
-        assert stop(process) == (0, "")
+        assert stop(process) == (143, "")
 
 
 @pytest.mark.integration
@@ -111,7 +111,7 @@ def test_job_failure_while_the_client_closes_counts_as_an_attempt(cluster):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 0), (signal.SIGINT, -2)])
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 143), (signal.SIGINT, -2)])
 def test_job_failure_after_a_signal_does_not_count_as_an_attempt(cluster, number, status):
     """Otherwise a restart of the service would turn the job into a dead letter."""
     path = f"/failing-{number}"
@@ -119,13 +119,13 @@ def test_job_failure_after_a_signal_does_not_count_as_an_attempt(cluster, number
         assert process.stdout.readline() == "leading\n"
         code, complaints = stop(process, number)
     assert code == status
-    assert complaints.endswith("KeyboardInterrupt\n") if status else not complaints
+    assert complaints.endswith("KeyboardInterrupt\n") if status < 0 else not complaints
     with sync.connect(cluster.hosts) as client, client.work_queue(path).get(5) as job:
         assert job.attempt == 1
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("name", "status"), [("SIGTERM", 0), ("SIGINT", 130)])
+@pytest.mark.parametrize(("name", "status"), [("SIGTERM", 143), ("SIGINT", 130)])
 def test_async_job_failure_just_before_a_signal_does_not_count_as_an_attempt(cluster, name, status):
     """This must hold even if the program does not cancel the task at once."""
     with candidate(cluster.hosts, f"run-failing-{name}", f"/{name}") as process:
@@ -137,11 +137,11 @@ def test_async_job_failure_just_before_a_signal_does_not_count_as_an_attempt(clu
 
 @pytest.mark.integration
 @pytest.mark.parametrize("style", ["run", "blocking", "thread-after-main"])
-def test_exit_status_after_sigterm_can_be_set_to_143(cluster, style):
-    """Kubernetes treats a Job that exits with status 0 as successful."""
-    with candidate(cluster.hosts, f"{style}-job") as process:
+def test_exit_status_after_sigterm_can_be_set_to_0(cluster, style):
+    """By default, systemd treats a service that exits with status 143 as failed."""
+    with candidate(cluster.hosts, f"{style}-service") as process:
         assert process.stdout.readline() == "leading\n"
-        assert stop(process) == (143, "")
+        assert stop(process) == (0, "")
     assert not cluster.sessions()
 
 
@@ -175,7 +175,31 @@ def test_a_signal_that_another_thread_receives_ends_a_blocking_call(cluster):
     """
     command = [sys.executable, "-c", SIGNALLED_ELSEWHERE, cluster.hosts]
 
-    assert subprocess.run(command, check=False, timeout=30).returncode == 0
+    assert subprocess.run(command, check=False, timeout=30).returncode == 143
+
+
+SIGNALLED_IN_A_TASK = """
+import asyncio, signal, sys
+from coord_client import WorkQueue, connect, exit_on_sigterm
+
+async def main():
+    async with connect(sys.argv[1]) as client, await WorkQueue(client, "/in-task").get():
+        signal.raise_signal(signal.SIGTERM)
+
+exit_on_sigterm()
+asyncio.run(main())
+"""
+
+
+@pytest.mark.integration
+def test_system_exit_from_sigterm_in_an_async_job_does_not_count_as_an_attempt(cluster):
+    """Without the signal, an exit with a nonzero status is a failure of the job."""
+    command = [sys.executable, "-c", SIGNALLED_IN_A_TASK, cluster.hosts]
+    with sync.connect(cluster.hosts) as client:
+        (queue := client.work_queue("/in-task")).put(b"")
+        assert subprocess.run(command, check=False, timeout=30).returncode == 143
+        with queue.get(5) as job:
+            assert job.attempt == 1
 
 
 @pytest.mark.slow
@@ -186,7 +210,7 @@ def test_a_daemon_thread_does_not_prevent_the_exit():
         status, complaints = stop(process)
         with sync.connect(cluster.hosts) as client:
             assert client.election("/leader", "new").leader() == "old"
-    assert status == 0
+    assert status == 143
     assert "exiting while work is still running in thread report" in complaints
 
 
@@ -197,7 +221,7 @@ def test_slow_work_in_a_non_daemon_thread_keeps_its_hold_after_sigterm(cluster):
         assert process.stdout.readline() == "leading\n"
         process.terminate()
         output, complaints = process.communicate(timeout=30)
-    assert (process.returncode, output, complaints.count("Traceback")) == (0, "kept\n", 0)
+    assert (process.returncode, output, complaints.count("Traceback")) == (143, "kept\n", 0)
     assert not cluster.sessions()
 
 
@@ -229,7 +253,7 @@ def test_sigterm_while_connecting_to_an_unresponsive_server_exits_cleanly(style)
     with socket.create_server(("127.0.0.1", 0)) as server:
         hosts = f"127.0.0.1:{server.getsockname()[1]}"
         with candidate(hosts, style) as process, server.accept()[0]:
-            assert stop(process) == (0, "")
+            assert stop(process) == (143, "")
 
 
 @pytest.mark.slow
@@ -239,7 +263,7 @@ def test_sigterm_during_an_outage_exits_cleanly(style):
         assert process.stdout.readline() == "leading\n"
         cluster.kill_all()
         status, complaints = stop(process)
-    assert status == 0
+    assert status == 143
     assert "Traceback" not in complaints
 
 

@@ -158,7 +158,8 @@ class Reader:
             (target,) = [it for it in self.running if pattern in shlex.join(it.args)]
             self.forget_output()
             target.terminate()
-            await self.wait_success(target)
+            await until(lambda: target.poll() is not None, self.output)
+            assert target.returncode == 143, self.output()
         elif command.startswith("curl"):
             await self.request(command, shown.strip())
         else:

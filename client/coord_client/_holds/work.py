@@ -100,7 +100,7 @@ _client_block: Final = ContextVar("coord_client_block", default=0)
 def is_shutdown(error: BaseException | None) -> bool:
     """Whether ``error`` is treated as a request to stop rather than a failure."""
     if isinstance(error, SystemExit):
-        return not error.code
+        return not error.code or signal_check.get(lambda: False)()
     return isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
 
 

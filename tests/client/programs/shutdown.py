@@ -323,8 +323,8 @@ async def call(function):
 
 if STYLE == "run":
     coord_client.run(main())
-elif STYLE == "run-job":
-    coord_client.run(main(), sigterm_status=143)
+elif STYLE == "run-service":
+    coord_client.run(main(), sigterm_status=0)
 elif STYLE.startswith("run-failing-"):
     coord_client.run(failing_task(signal.Signals[STYLE.removeprefix("run-failing-")]))
 elif STYLE == "run-stuck":
@@ -332,8 +332,8 @@ elif STYLE == "run-stuck":
 elif STYLE == "run-fork":
     coord_client.run(call(terminate_a_child))
 else:
-    if STYLE.endswith("-job"):
-        coord_client.exit_on_sigterm(status=143)
+    if STYLE.endswith("-service"):
+        coord_client.exit_on_sigterm(status=0)
     else:
         coord_client.exit_on_sigterm()
     {
@@ -357,4 +357,4 @@ else:
         "until-main-ends": until_main_ends,
         "stubborn": stubborn_daemon,
         "reopening": reopening,
-    }[STYLE.removesuffix("-job")]()
+    }[STYLE.removesuffix("-service")]()

@@ -1,7 +1,8 @@
 """An application written against 0.4.0: ``python program_0_4.py HOSTS``. Do not adapt it.
 
 It prints ``holding``, keeps a lock and a membership until ``/program_0_4/finish`` is created, and
-then prints ``done``. Both halves of the program end by SIGTERM.
+then prints ``done``. Both halves of the program end by SIGTERM. Its only change is the upgrade
+step that keeps the exit status 0.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ async def _asynchronous():
 
 
 def _blocking():
-    coord_client.exit_on_sigterm()
+    coord_client.exit_on_sigterm(status=0)
     with sync.connect(HOSTS, session_timeout_s=60) as client:
         assert client.children("/group") == []
         with client.lock("/lock") as hold:
@@ -70,6 +71,6 @@ def _report(line):
 if __name__ == "__main__":
     with sync.connect(sys.argv[1]) as unconfined:
         unconfined.create("/program_0_4")
-    assert _exit_code(lambda: coord_client.run(_asynchronous())) == 0
+    assert _exit_code(lambda: coord_client.run(_asynchronous(), sigterm_status=0)) == 0
     assert _exit_code(_blocking) == 0
     _report("done")
