@@ -194,9 +194,6 @@ def connect(
 ) -> SyncClient:
     """Create a blocking client. Use it with ``with``, or call ``start()`` and ``close()``.
 
-    ``close()`` does not wait for a leader's work, or any other block or function under a hold. Stop
-    that work first, or use ``with``, whose end tells the work to stop and waits for it.
-
     ``hosts`` lists servers and an optional chroot: "h1:2181,h2:2181/app". The default is the
     environment variable COORD_HOSTS, or else 127.0.0.1:2181.
 
@@ -308,21 +305,24 @@ class SyncClient:
             background.callbacks.post(listener, state)
 
     def close(self) -> None:
-        """Close the session and disconnect, then wait up to 5 s for pending callbacks.
+        """Stop the work under the holds, close the session and disconnect.
 
-        ``close`` does not wait for a leader's work, or any other block or function under a hold.
-        Another process can take over while that work still runs, so stop the work first.
+        Like the end of the client's ``with`` block, this tells the work to stop and waits up to
+        ``stop_timeout_s`` for it. If the work is still running then, the call returns, and the
+        session closes when the work ends. Closing waits up to 5 s for pending callbacks.
 
-        Callbacks and signal handlers may call this. Does nothing in a forked child. A lock can
-        outlast its ``with`` block if the block left code running on other threads. ``close`` then
-        tells the client's lock holders to stop, and may return before the client closes.
+        The call does not wait for the calling thread's own work. A lock or leadership of that
+        thread ends at once, also if the caller is a signal handler that has interrupted the work.
+        In a partition's work or a scheduled run, the call returns at once, and the session closes
+        when the work ends.
+
+        Callbacks and signal handlers may call this. Does nothing in a forked child.
         """
         if (background := self._background) is not None:
             if background.is_forked:
                 return  # The session is the parent's, and so are the threads.
             background.check_thread()
-        if self._ending is not None and self._ending.must_stay():
-            self._ending.leave_block(None)
+        if self._ending is not None and not self._ending.prepare_close():
             return
         with self._starting:
             background, inner, ending = self._background, self._inner, self._ending

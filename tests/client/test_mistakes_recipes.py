@@ -542,22 +542,10 @@ def test_work_error_is_logged_after_a_release_but_not_after_a_lost_leadership(
 
 
 def test_leader_request_that_fails_because_the_client_is_closing_is_not_logged(cluster, caplog):
-    """The blocking client refuses requests a moment before its session begins to close."""
-    is_closing, has_returned = threading.Event(), threading.Event()
-
-    class SlowToClose(Client):
-        async def close(self):
-            is_closing.set()
-            await asyncio.to_thread(has_returned.wait, 10)
-            await super().close()
-
     def work(_):
-        pool.submit(client.close)
-        is_closing.wait()
+        client.close()
         client.get("/")
 
-    client = SyncClient(lambda: SlowToClose(cluster.connect_string, dial=cluster.dial)).start()
-    with ThreadPoolExecutor() as pool:
-        client.election("/e", "me").run_forever(work)
-        has_returned.set()
+    client = SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)).start()
+    client.election("/e", "me").run_forever(work)
     assert caplog.messages == []

@@ -476,14 +476,13 @@ async def test_a_task_that_once_ignored_a_cancellation_is_stopped(cluster):
 
 
 @fast_in_virtual_time
-async def test_explicit_close_does_not_wait_for_tasks_that_hold_locks(cluster):
+async def test_explicit_close_cancels_tasks_that_hold_locks(cluster):
     client = await client_of(cluster).start()
     task = asyncio.create_task(under_lock(client, lambda _: asyncio.sleep(3_600)))
     await asyncio.sleep(1)
     await client.close()
     assert not is_any_session_open(cluster)
-    assert not task.done()
-    task.cancel()
+    assert task.cancelled()
 
 
 @fast_in_virtual_time

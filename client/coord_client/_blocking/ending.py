@@ -1,4 +1,4 @@
-"""Shuts down a blocking client when its ``with`` block ends or the process exits."""
+"""Shuts down a blocking client at ``close()``, the end of its ``with`` block or the exit."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 
 from coord_client import processes
 from coord_client._blocking.loop_thread import Background, on_new_thread
-from coord_client._holds.work import POLL_S, Work, is_teardown
+from coord_client._holds.work import POLL_S, Work
 from coord_client._runtime.log import log
 from coord_client.client import Client
 
@@ -43,21 +43,24 @@ class Ending:
         self._background.finish(self._work.wait_stopped(for_all_threads=for_all_threads))
         return not self._running()
 
-    def must_stay(self) -> bool:
-        """Whether an explicit close must first wait for work. Only work that has outlived its
-        ``with`` block counts, except during the cleanup at exit, when any running work counts."""
-        return bool(self._running()) if is_teardown.get() else self._work.has_abandoned()
+    def prepare_close(self) -> bool:
+        """Stop the work for an explicit close. Return False if the client must close later."""
+        return self._work.has_stopped() or self._stop_or_defer(None)
 
     def leave_block(self, error: BaseException | None) -> None:
         """Close the client, now or once the work under its holds has stopped."""
         if self._background.is_forked:
             return
         self._background.check_thread()
-        self.stop(error)
-        if self.wait_stopped():
+        if self._stop_or_defer(error):
             self._close()
-        else:
+
+    def _stop_or_defer(self, error: BaseException | None) -> bool:
+        """Stop the work and return True, or arrange to close the client when the work ends."""
+        self.stop(error)
+        if not (has_stopped := self.wait_stopped()):
             self._background.submit(partial(self._work.when_stopped, self._close_soon))
+        return has_stopped
 
     def _close_soon(self) -> None:
         try:

@@ -679,6 +679,10 @@ class WorkTable:
         counted = self._counted()
         return [it for it in counted if not it.is_left or it.is_abandoned or self.is_at_work(it)]
 
+    def has_stopped(self) -> bool:
+        """Whether closing has begun, and no work is left to wait for. Any thread may ask."""
+        return self.is_closing and not self.running()
+
     def has_abandoned(self) -> bool:
         """Whether a hold stays for abandoned work. Any thread may ask."""
         return any(work.is_abandoned for work in self._deadlines.copy())
@@ -688,8 +692,10 @@ class WorkTable:
 
         A deferred release in progress is awaited even then. Threads that may be unrelated are
         awaited only with ``for_all_threads``, because programs often stop them after
-        closing the client.
+        closing the client. A caller that a recipe runs does not wait, as it would wait for itself.
         """
+        if any(work.is_supervised and work in self._holds for work in _enclosing.get()):
+            return
 
         def is_awaited(work: Work) -> bool:
             is_certain = work.has_own_calls or bool(work.workers) or not work.is_abandoned
