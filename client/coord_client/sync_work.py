@@ -25,7 +25,7 @@ from coord_client.recipes.sequence import first_of
 from coord_client.recipes.work_queue import PRIORITY, Job, WorkQueue
 from coord_client.session import ConnectionState
 from coord_client.statements import BLOCKING_ONLY
-from coord_client.sync_recipes import SyncHold, for_this_thread, until_stopped
+from coord_client.sync_recipes import SyncHold, cancelled_if_closed, for_this_thread, until_stopped
 from coord_client.transaction import Operations
 
 
@@ -249,9 +249,10 @@ class SyncWorkQueue(Cancellable):
         """Block until an item is available, and return its job: ``with queue.get() as job``.
 
         Raises OperationTimeoutError after ``timeout_s`` (None: no limit), or
-        OperationCancelledError if :meth:`cancel` or a shutdown ends the wait.
+        OperationCancelledError if :meth:`cancel` or a shutdown ends the wait. A call after the
+        client has closed raises that error too.
         """
-        with self._call() as call:
+        with self._call() as call, cancelled_if_closed(self._client):
             get = until_stopped(self._client, call, lambda: self._inner.get(timeout_s))
             job = self._background.run(call.guard(get), self._release)
         return SyncJob(self._background, job)

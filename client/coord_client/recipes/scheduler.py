@@ -131,6 +131,8 @@ class Scheduler:
         raised, such as NoAuthError and ForeignPathError.
         """
         check_function("work", work, is_awaited=True)
+        if self._dir.client.work.has_stopped() and self._dir.client.failure is None:
+            return
         settings = self._settings(execute=partial(self._execute, work))
         await Runner(self._dir, settings, _Log(), time.time).run()
 
