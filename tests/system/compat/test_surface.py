@@ -21,6 +21,9 @@ ANNOUNCED = (
     r"auth\.kerberos_require_account default: was 'false', is 'true'",
     r"local\.trust_loopback default: was 'true', is 'auto'",
     r"local\.socket default: was '', is 'auto'",
+    # An interrupted job reported success.
+    r"coord_client:exit_on_sigterm status default: was '0', is '143'",
+    r"coord_client:run sigterm_status default: was '0', is '143'",
 )
 """Deliberate breaks, each of which has an upgrade step in the changelog."""
 RELEASED = LAST_RELEASE.read("surface.json.gz")
