@@ -20,6 +20,8 @@ from coord.model.znode import Stat
 CONTENDER: Final = "c-"
 READER: Final = "r-"
 HOLDER: Final = "holder"
+LEASES: Final = "leases"
+"""The child in which Curator's semaphore keeps its leases."""
 MARK_PREFIX: Final = b"coord recipe "
 MARKS: Final = {kind: MARK_PREFIX + kind.encode() for kind in ("lock", "election", "group")}
 """The data that marks a znode as a lock, an election or a group."""
@@ -38,7 +40,7 @@ identifies the instance to drain (see ``drain_names``)."""
 
 _NUMBER: Final = rf"-?\d{{{SEQUENCE_WIDTH - 1},}}"
 _CONTENDER: Final = re.compile(rf"({CONTENDER}|{READER}){_NUMBER}")
-_SEQUENTIAL: Final = re.compile(rf"\d{{{SEQUENCE_WIDTH - 1}}}$")
+_SUSPECT: Final = re.compile(rf"\d{{{SEQUENCE_WIDTH - 1}}}$|^[0-9a-f]{{32}}$")
 _KNOWN: Final = tuple(
     (re.compile(pattern), kind)
     for pattern, kind in (
@@ -49,6 +51,7 @@ _KNOWN: Final = tuple(
             rf"(_c_[0-9a-f-]{{32,36}}-)?(lock-|__READ__|__WRIT__){_NUMBER}",
             "a lock of Curator or of a client like it",
         ),
+        (rf"{LEASES}/(_c_[0-9a-f-]{{32,36}}-)?lease-{_NUMBER}", "a semaphore of Curator"),
         (r"_c_[0-9a-f-]{32,36}-.*", "a recipe of Curator"),
     )
 )
@@ -99,8 +102,9 @@ def is_drain_marker(name: str, stat: Stat) -> bool:
 
 
 def may_be_foreign_contender(name: str) -> bool:
-    """Whether the name ends in a sequence number but is not a coord contender's."""
-    return not is_reserved(name) and _SEQUENTIAL.search(name) is not None
+    """Whether the name is not a coord contender's, but ends in a sequence number or is a UUID,
+    like a lease of kazoo's semaphore."""
+    return not is_reserved(name) and _SUSPECT.search(name) is not None
 
 
 def kind_of(name: str) -> str | None:

@@ -154,6 +154,31 @@ async def test_run_forever_waits_outside_the_queue_until_foreign_contenders_have
         await asyncio.wait([running])
 
 
+@pytest.mark.parametrize("name", [f"leases/_c_{UUID}-lease-0000000000", HEX])
+@in_virtual_time
+async def test_a_lease_of_curator_or_kazoo_on_an_idle_path_keeps_coord_out(
+    cluster: MemoryCluster, name: str
+) -> None:
+    async with client_of(cluster) as old, client_of(cluster) as new:
+        election = LeaderElection(new, "/x", "me")
+        await (await election.acquire()).release()
+        await old.create("/x/leases")
+        await old.create(f"/x/{name}", mode=CreateMode.EPHEMERAL)
+        with pytest.raises(ForeignPathError, match=name):
+            await election.acquire()
+        running = asyncio.create_task(election.run_forever(lambda hold: hold.wait_lost()))
+        await asyncio.sleep(1)
+        changes = (await old.get("/x")).stat.cversion
+        await asyncio.sleep(10)
+        assert not election.is_leader
+        assert (await old.get("/x")).stat.cversion == changes
+        await old.delete(f"/x/{name}")
+        await asyncio.sleep(1)
+        assert election.is_leader
+        running.cancel()
+        await asyncio.wait([running])
+
+
 @in_virtual_time
 async def test_run_forever_ends_if_the_client_closes_while_it_waits_for_kazoo(
     cluster: MemoryCluster,
