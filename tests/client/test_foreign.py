@@ -240,6 +240,19 @@ async def test_barrier_waits_while_kazoo_has_set_it(cluster: MemoryCluster, is_a
 
 
 @in_virtual_time
+async def test_barrier_that_kazoo_removes_releases_waiters_even_if_coord_sets_it_at_once(
+    cluster: MemoryCluster,
+) -> None:
+    async with client_of(cluster) as client:
+        await client.create("/b")
+        waiting = asyncio.create_task(Barrier(client, "/b").wait())
+        await asyncio.sleep(1)
+        async with client.transaction() as txn:
+            txn.delete("/b").create("/b", b"coord recipe barrier").create("/b/closed")
+        await asyncio.wait_for(waiting, 1)
+
+
+@in_virtual_time
 async def test_group_operations_raise_while_the_path_has_a_kazoo_lock_znode(
     cluster: MemoryCluster,
 ) -> None:

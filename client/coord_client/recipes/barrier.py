@@ -7,7 +7,7 @@ import math
 import re
 from collections.abc import Iterable
 from types import TracebackType
-from typing import Final
+from typing import Final, NamedTuple
 
 from coord.model import requests as rq
 from coord.model.acl import Acl
@@ -39,6 +39,14 @@ _CLOSED: Final = "closed"
 _ROUND: Final = "round"
 """The znode that holds the sequence number of the last admitted participant."""
 _PARTICIPANT: Final = re.compile(r"p(\d+)-(\d+)")
+
+
+class _Setting(NamedTuple):
+    """One period in which a barrier is set."""
+
+    czxids: tuple[int, ...]
+    """The czxid of the znode that sets it, and then that of an empty path that it has adopted."""
+    is_foreign: bool = False
 
 
 class Barrier:
@@ -133,22 +141,18 @@ class Barrier:
     async def _wait(self) -> None:
         with self._dir.watch(self._dir.path) as changed:
             first = current = await self._set_by()
-            while first and current and self._is_same_setting(first, current):
-                if current.path == self._dir.path:
+            while first and current and first.czxids[0] in current.czxids:
+                if current.is_foreign:
                     warn_once(
                         self._client,
-                        f"waiting at {current.path}: an empty znode is a barrier that kazoo or "
+                        f"waiting at {self._dir.path}: an empty znode is a barrier that kazoo or "
                         "Curator has set. If it is not, call remove() on the barrier once",
                     )
                 await changed()
                 first, current = current, await self._set_by()
 
-    def _is_same_setting(self, before: Created, now: Created) -> bool:
-        is_adopted = before.path == self._dir.path != now.path
-        return is_adopted or now.stat.czxid == before.stat.czxid
-
-    async def _set_by(self) -> Created | None:
-        """The znode that sets the barrier, if any: ``closed``, or the path itself if it is empty.
+    async def _set_by(self) -> _Setting | None:
+        """What sets the barrier, if anything: ``closed``, or the path itself if it is empty.
 
         This never creates the path, because kazoo and Curator would take that for a set barrier.
         """
@@ -157,11 +161,14 @@ class Barrier:
                 if (node := await self._node()) is None:
                     return None
                 if not (node.data or node.stat.num_children):
-                    return Created(self._dir.path, node.stat)
+                    return _Setting((node.stat.czxid,), is_foreign=True)
                 if node.data != _MARK:
                     await claim(self._client, self._dir.path, self.KIND, self._dir.acl)
                 stat = await self._dir.stat(_CLOSED) if node.stat.num_children else None
-                return None if stat is None else Created(self._dir / _CLOSED, stat)
+                if stat is None:
+                    return None
+                is_adopted = stat.czxid == node.stat.mzxid
+                return _Setting((stat.czxid, node.stat.czxid) if is_adopted else (stat.czxid,))
 
 
 class _SeenParticipants:
