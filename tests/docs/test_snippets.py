@@ -51,7 +51,7 @@ def commands(page: Path) -> Iterator[list[str]]:
 
 def words(line: str) -> list[str]:
     """The words up to the first shell operator. A command substitution gets a made-up value."""
-    known = re.sub(r"\$\([^)]*\)", _PRINTED, line).replace(" 2>", " >")
+    known = re.sub(r"\$\([^)]*\)", _PRINTED, line).replace(" 2>", " >").replace("$PWD", "/home")
     found = shlex.shlex(known, posix=True, punctuation_chars=True)
     found.whitespace_split = True
     told = list(found)

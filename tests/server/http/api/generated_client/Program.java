@@ -38,7 +38,7 @@ public class Program {
     assert get().getValue().equals("two");
     assert get().getStat().getModifiedMs() > Integer.MAX_VALUE;
     var acl = new PutAclPathRequest().acl(api.getAclPath("app", null, null).getAcl());
-    api.putAclPath("app", acl, 0L, null, null, null, null);
+    api.putAclPath("app", acl, 0L, null, null, null, null, null, null, null);
     assert api.getHistoryPath("app/a b", null, null, true, null).getChanges().size() == 2;
   }
 

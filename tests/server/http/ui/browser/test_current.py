@@ -33,7 +33,7 @@ def test_the_selected_znode_stays_current_below_a_collapsed_or_unreadable_parent
         panel.get_by_text("third").wait_for()
         owner.delete("/folded/leaf")
         panel.get_by_text("This znode does not exist.").wait_for()
-        owner.create("/folded/leaf", b"fourth")
+        owner.create("/folded/leaf", b"fourth", acl=[OWNER, PUBLIC])
         panel.get_by_text("fourth").wait_for()
 
 

@@ -108,7 +108,7 @@ def test_no_view_or_dialog_is_cut_off_on_a_small_screen(tab, cluster, client, wi
         page.get_by_role("dialog").wait_for(state="detached")
     page.get_by_role("tab", name="Deleted").click()
     page.get_by_role("button", name="Restore gone_").click()
-    page.get_by_role("dialog").locator(".added").wait_for()
+    page.get_by_role("dialog").locator(".added").first.wait_for()
     check("Include earlier deletes")
     assert {text: parts for text, parts in cut.items() if parts} == {}
 
