@@ -72,6 +72,26 @@ async def test_close_does_not_wait_for_the_block_that_calls_it(cluster):
         assert (hold.is_held, cluster.sessions) == (False, {})
 
 
+async def test_close_after_an_election_waits_for_the_call_that_its_work_left_running(cluster):
+    began, may_end = threading.Event(), threading.Event()
+
+    def step():
+        began.set()
+        may_end.wait(HANG_AFTER_S)
+
+    async def lead(_):
+        call = asyncio.create_task(asyncio.to_thread(step))
+        await asyncio.to_thread(began.wait, HANG_AFTER_S)
+        call.cancel()
+        await asyncio.wait([call])
+
+    client = await new_client(cluster).start()
+    await LeaderElection(client, "/r", "me").run(lead)
+    asyncio.get_running_loop().call_soon(may_end.set)
+    await client.close()
+    assert cluster.sessions == {}
+
+
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_close_does_not_wait_for_the_recipe_work_that_calls_it(cluster, blocking, recipe):
     has_returned = threading.Event()

@@ -694,7 +694,8 @@ class WorkTable:
         awaited only with ``for_all_threads``, because programs often stop them after
         closing the client. A caller that a recipe runs does not wait, as it would wait for itself.
         """
-        if any(work.is_supervised and work in self._holds for work in _enclosing.get()):
+        own = (work for work in _enclosing.get() if work in self._holds)
+        if any(work.is_supervised and not work.is_left for work in own):
             return
 
         def is_awaited(work: Work) -> bool:
