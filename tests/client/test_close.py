@@ -92,6 +92,19 @@ async def test_close_after_an_election_waits_for_the_call_that_its_work_left_run
     assert cluster.sessions == {}
 
 
+async def test_two_holders_that_both_close_do_not_wait_for_each_other(cluster):
+    client, both_hold = await new_client(cluster).start(), asyncio.Barrier(2)
+
+    async def hold_and_close(path):
+        async with Lock(client, path):
+            await both_hold.wait()
+            await client.close()
+            assert cluster.sessions == {}
+
+    async with asyncio.timeout(HANG_AFTER_S):
+        await asyncio.gather(hold_and_close("/a"), hold_and_close("/b"))
+
+
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_close_does_not_wait_for_the_recipe_work_that_calls_it(cluster, blocking, recipe):
     has_returned = threading.Event()

@@ -352,6 +352,8 @@ class WorkTable:
         """Collects the executor calls that have outlasted their holds."""
         self._services: set[Callable[[], None]] = set()
         self._stopper: Owner = None
+        self._closers: set[Owner] = set()
+        """Every task or thread that has begun to close. They must not wait for each other."""
         self._block = 0
         self._timer: asyncio.TimerHandle | None = None
         self._signal_check: Callable[[], bool] = lambda: False
@@ -629,6 +631,7 @@ class WorkTable:
         self._is_interrupted |= is_exit or not isinstance(error, Exception | None)
         self.is_signalled |= isinstance(error, KeyboardInterrupt)
         self._closing_since = min(self._closing_since, _now())
+        self._closers.add(stopper)
         self.stop(stopper, is_closing=True)
         self._check()
 
@@ -665,14 +668,15 @@ class WorkTable:
 
     def is_at_work(self, work: Work) -> bool:
         """Whether the owner or its recipe is still working, or a deferred release is in progress.
-        The owner that is closing the client counts as finished."""
+        An owner that is closing the client counts as finished."""
         if work.is_abandoned or work.release is not None:
             return work.release is not None and not work.release.done()
-        if isinstance(owner := work.owner, asyncio.Task):
-            return not (owner is self._stopper or owner.done() or self._has_loop_ended)
+        is_closer = (owner := work.owner) is self._stopper or owner in self._closers
+        if isinstance(owner, asyncio.Task):
+            return not (is_closer or owner.done() or self._has_loop_ended)
         if work.is_supervised:  # A partitioner's threads can outlive the call of its owner.
             return True
-        return owner is not None and owner is not self._stopper and _is_alive(owner, work.is_block)
+        return owner is not None and not is_closer and _is_alive(owner, work.is_block)
 
     def running(self) -> list[Work]:
         """The work for which the session must stay open. Any thread may ask."""
