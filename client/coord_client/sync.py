@@ -326,8 +326,6 @@ class SyncClient:
             return
         with self._starting:
             background, inner, ending = self._background, self._inner, self._ending
-            if background is not None:
-                background.is_closing = True
             self._is_open = False
         if background is None or inner is None:
             return

@@ -156,8 +156,6 @@ class Background:
         """Guards submission. It is reentrant, because a signal handler may use the client."""
         self._is_stopped = False
         """Whether :meth:`stop` was called. New calls are then refused, so none is left waiting."""
-        self.is_closing = False
-        """Whether ``SyncClient.close`` has begun to close the session."""
         self.last_call = object()
         """A marker that is replaced after each wait in :meth:`run` or :meth:`request`. A change
         tells a LiveConfig that the program may have seen a newer revision."""

@@ -208,14 +208,7 @@ def noting_failure(leadership: Hold) -> Iterator[None]:
 class Candidacy:
     """The retry policy of ``run_forever``, shared with the blocking client."""
 
-    def __init__(
-        self,
-        client: Client,
-        election: LeaderElection,
-        is_closing: Callable[[], bool] = lambda: False,
-    ) -> None:
-        """``is_closing`` tells whether a blocking client is about to close ``client``."""
-        self._is_closing = is_closing
+    def __init__(self, client: Client, election: LeaderElection) -> None:
         self._client = client
         self._election = election
         self._has_reported_foreign = False
@@ -318,5 +311,4 @@ class Candidacy:
 
     def _is_closed(self) -> bool:
         client = self._client
-        is_closing = self._is_closing() or client.work.is_closing
-        return is_closing or client.state is ConnectionState.CLOSED
+        return client.work.is_closing or client.state is ConnectionState.CLOSED
