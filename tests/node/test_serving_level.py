@@ -36,12 +36,11 @@ class OldCluster(Trio):
         self.hands, self.failures = Hands(), []
         self.servers = [Server(self, number) for number in (1, 2, 3)]
         membership = Membership(tuple(Member(it.id, it.store.incarnation) for it in self.servers))
+        first = [commands.raise_feature_level(level)]
         with pytest.MonkeyPatch.context() as patch:
             for server in self.servers:
                 server.boot(membership, {"hold": True})
-                patch.setattr(
-                    server.node, "first_commands", lambda: [commands.raise_feature_level(level)]
-                )
+                patch.setattr(server.node.features, "first_commands", first.copy)
             for server in self.servers:
                 for other in self.servers:
                     if other is not server:
