@@ -169,6 +169,7 @@ def test_the_level_is_raised_on_full_disks(monkeypatch):
     assert_raised_first(cluster.third)
 
 
+@pytest.mark.uncompiled
 def test_a_follower_waits_without_an_error_for_a_leader_that_raises_the_level_late():
     """A leader of the previous release waits for every member's hello."""
     cluster = OldCluster(0)
