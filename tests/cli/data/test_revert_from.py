@@ -23,7 +23,7 @@ from coord.cli.common.progress import Progress
 from coord.cli.data.revert import command, run
 from coord.cli.data.revert.files import origin_of, read_subtree
 from coord.model import requests as rq
-from coord.model.acl import READ_ONLY
+from coord.model.acl import ALL, READ, READ_ONLY, Acl
 from coord.model.errors import NoAuthError, NoNodeError, StorageError
 from coord.model.znode import CreateMode
 from coord.node.view import subtree_states
@@ -32,7 +32,7 @@ from coord.store.engine.memory_kv import unpack_image
 from coord.store.query import reader
 from coord.store.recovery.snapshot_file import open_sealed, seal_snapshot
 from coord.testing import Cluster
-from coord_client import Client, sync
+from coord_client import Client, digest_id, sync
 from coord_client.operations import Kind
 from tests.cli import windows
 from tests.cli.data.revert_world import LOCAL, OWN, World
@@ -111,9 +111,46 @@ def test_a_copy_from_a_backup_is_as_protected_as_its_original_is_now(site, is_de
     site.run("get", "/old/secret/pw", code=exits.REFUSED)
     assert site.run("get", "/old/secret/pw", **ANN).stdout.strip() == "s3cret"
     assert site.run("get", "/old/public").stdout.strip() == "up"
-    site.restore(file, "--from-path", "/vault", path="/stolen", code=exits.REFUSED)
+    refused = site.restore(file, "--from-path", "/vault", path="/stolen", code=exits.REFUSED)
+    assert "--allow-open" in refused.stderr
     site.restore(file, "--from-path", "/vault", "--allow-open", path="/open", **ANN)
     assert site.run("get", "/open/secret/pw").stdout.strip() == "s3cret"
+
+
+@pytest.mark.slow
+def test_a_copy_from_a_backup_does_not_bring_back_a_replaced_password(site):
+    """Bob sees only masked hashes, so the two ACLs look the same to him."""
+
+    def acl(password):
+        return [
+            Acl(ALL, "digest", digest_id("ann", "pw")),
+            Acl(READ, "digest", digest_id("bob", "pw")),
+            Acl(READ, "digest", digest_id("web", password)),
+        ]
+
+    bob = {"COORD_AUTH": "digest:bob:pw"}
+    site.client.create("/pw", b"s3cret", acl=acl("leaked"))
+    file = site.save()
+    site.restore(file, "--from-path", "/pw", path="/unchanged", **bob)
+    site.client.set_acl("/pw", acl("new"))
+
+    refused = site.restore(file, "--from-path", "/pw", path="/old", code=exits.REFUSED, **bob)
+
+    assert "--allow-open" in refused.stderr
+    assert site.client.exists("/old") is None
+    assert site.tree("/unchanged") == {"/unchanged": (b"s3cret", tuple(acl("leaked")))}
+
+
+@pytest.mark.slow
+def test_a_copy_from_another_clusters_backup_ignores_the_same_path_here(site):
+    with new_site() as other:
+        other.client.create("/app", b"theirs")
+        file = other.save()
+    site.client.create("/app", acl=[Acl(ALL, "auth", "")])
+
+    site.restore(file, "--from-path", "/app", path="/copy")
+
+    assert site.run("get", "/copy").stdout.strip() == "theirs"
 
 
 @pytest.mark.slow
