@@ -61,9 +61,10 @@ async def _protected_sources(
         if isinstance(operation, Delete):
             deleted.add(client.server_path(operation.path))
         elif isinstance(operation, Create):
-            digit = "0" if CreateMode(operation.mode).is_sequential else ""
-            path = client.server_path(operation.path + digit)
-            creates.append((at, parent_of(path), path if path in deleted else None))
+            is_sequential = CreateMode(operation.mode).is_sequential
+            path = client.server_path(operation.path + "0" * is_sequential)
+            replaces = path in deleted and not is_sequential
+            creates.append((at, parent_of(path), path if replaces else None))
     protected: dict[str | None, Source] = {}
 
     async def read(path: str) -> None:

@@ -113,6 +113,14 @@ def test_a_transaction_that_replaces_a_znode_keeps_its_acl(world, flags):
     assert world.tree() == {"/app": (b"new", (ANN,)), "/app/a": (b"", (ANN,))}
 
 
+def test_a_sequential_znode_does_not_get_the_acl_of_a_deleted_namesake(world):
+    world.client.create("/app/n0", acl=[ANN, Acl(READ, "world", "anyone")])
+
+    world.run("txn", "delete /app/n0", "create -s /app/n", "--inherit-acl", **AS_ANN)
+
+    assert acls_below(world) == {(ANN,)}
+
+
 def test_replacing_a_znode_that_has_its_parents_acl_needs_no_admin(world):
     acl = (ANN, BOB._replace(perms=ALL & ~ADMIN))
     world.client.set_acl("/app", acl)
