@@ -26,7 +26,7 @@ from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.revert.acls import gained
 from coord.revert.revisions import format_spans, spans_of
-from coord.revert.subtree_acl import UNREADABLE, Job, Survey, take_survey
+from coord.revert.subtree_acl import EPHEMERAL, UNREADABLE, Job, Survey, take_survey
 from coord.revert.writes import is_conflict, reason_of
 from coord.server.http.api.acl_checks import check_write
 from coord.server.http.common.forms import stat_fields
@@ -142,6 +142,10 @@ async def _plan(call: Call, caller: Caller, write: rq.SetAcl) -> tuple[tuple[Acl
     survey = await take_survey(_Tree(call, caller), write.path, [checked.acl])
     if write.path in survey.skipped_for(UNREADABLE):
         raise NoAuthError(f"you may not list the children of {write.path}")
+    if survey.skipped.get(write.path) == EPHEMERAL:
+        # The request names this znode, so it gets the ACL as it does without ``recursive``.
+        del survey.skipped[write.path]
+        survey.changed[write.path] = survey.unchangeable.pop(write.path)
     return checked.acl, await call.run(_compare(write.path, checked.acl, survey))
 
 

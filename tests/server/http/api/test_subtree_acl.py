@@ -67,6 +67,14 @@ async def test_the_dry_run_sorts_the_descendants_and_the_write_follows_it(api, m
     assert acl_of(api, "/app/lock") == acl_of(api, "/app/anns/unlisted") == OPEN
 
 
+async def test_an_ephemeral_znode_gets_the_acl_if_the_request_names_it(api):
+    write(api, rq.Create("/app", b"", OPEN, 1, 0))
+
+    done = await apply(api, await preview(api))
+
+    assert (done.json["changed"], acl_of(api, "/app")) == (1, NEW)
+
+
 @pytest.mark.parametrize(
     "change",
     [
