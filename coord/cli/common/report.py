@@ -72,6 +72,11 @@ def hint_for(failure: errors.CoordError) -> str | None:
     lacks_login = isinstance(failure, errors.NotReadyError) and failure.cause in LOGIN_FAULTS
     if lacks_login or failure.cause in (Cause.NO_USERS, Cause.WITHDRAWN):
         return None  # The message explains the problem, and the general hint would not help.
+    if failure.cause == Cause.NO_SOCKET:
+        return (
+            "check that the server runs on this host, and that you are root or its user. Its socket"
+            " is coord.sock in its data directory, unless local.socket names another path"
+        )
     context = click.get_current_context(silent=True)
     command = context.find_root().invoked_subcommand if context else None
     if hint := _HINTS_OF_COMMAND.get((command, type(failure))):

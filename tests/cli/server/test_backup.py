@@ -208,6 +208,25 @@ def test_unusable_targets_are_usage_errors(arguments, cluster, tmp_path, monkeyp
     assert run(cluster, *arguments).exit_code == 2
 
 
+@pytest.mark.slow
+def test_a_refusal_by_every_server_is_stated_once(coord_cluster, tmp_path, monkeypatch):
+    def refuse(_):
+        raise NoAuthError("not an operator")
+
+    monkeypatch.setattr(backup_source, "_take", refuse)
+
+    done = run(coord_cluster, tmp_path / "backup")
+
+    assert (done.exit_code, done.stderr.count("not an operator")) == (1, 1)
+    assert all(it in done.stderr.splitlines()[-2] for it in coord_cluster.hosts.split(","))
+
+
+def test_a_missing_socket_is_explained(tmp_path):
+    done = run(SimpleNamespace(hosts=f"unix:{tmp_path}/s"), tmp_path / "backup")
+
+    assert (done.exit_code, "local.socket" in done.stderr) == (69, True)
+
+
 def test_the_error_does_not_advise_a_login_while_no_user_exists(tmp_path, monkeypatch):
     """The summary of the failures keeps the cause of the refusal, whatever its wording."""
 
