@@ -1,4 +1,5 @@
-"""Error messages for a full or unwritable data directory. They must not suggest corruption."""
+"""Error messages for a full, missing or unwritable data directory. They must not suggest
+corruption."""
 
 from __future__ import annotations
 
@@ -32,6 +33,17 @@ def full_disk(error: BaseException, directory: Path) -> StorageError | None:
         f"the disk of {directory} is full ({free} bytes free): {FREE_SPACE}, then start the"
         ' server; otherwise see "Reclaim disk space" in the manual'
         f" (caused by: {error})"
+    )
+
+
+def missing_directory(error: BaseException, directory: Path) -> StorageError | None:
+    """Return an error that says so if ``error`` arose because ``directory`` is gone, or None."""
+    is_not_found = any(isinstance(it, FileNotFoundError) for it in (error, error.__cause__))
+    if not is_not_found or os.access(directory, os.F_OK):
+        return None
+    return StorageError(
+        f"the data directory {directory} was deleted, moved or unmounted while the server ran: put"
+        ' it back before you start the server, or see "Replace a server" in the manual'
     )
 
 

@@ -1,4 +1,4 @@
-"""Error messages for a full disk and an unwritable data directory."""
+"""Error messages for a full disk and a missing or unwritable data directory."""
 
 from __future__ import annotations
 
@@ -99,3 +99,18 @@ def test_check_warns_of_a_directory_that_cannot_be_created(tmp_path, monkeypatch
 
     assert f"cannot write to the data directory {tmp_path}/a/b" in result.stderr
     assert (result.exit_code, result.stdout) == (0, "the configuration is valid\n")
+
+
+@pytest.mark.parametrize("is_gone", [True, False])
+def test_a_deleted_data_directory_is_named_without_a_traceback(is_gone, tmp_path, caplog):
+    directory = tmp_path / "gone" if is_gone else tmp_path
+    flags = {"node.id": "1", "node.dir": str(directory), "cluster.initial": "1=127.0.0.1:1"}
+    config = load({key: (value, "--set") for key, value in flags.items()}, {}, None)
+    codes = []
+    parts, marker = Parts(exit_now=codes.append), CorruptionMarker(directory)
+
+    application.Application(config, parts, {}, marker)._fatal(FileNotFoundError(errno.ENOENT, "x"))
+
+    assert codes == [74]
+    assert (f"{directory} was deleted" in caplog.text) == is_gone
+    assert (caplog.records[-1].exc_info is None) == is_gone
