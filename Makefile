@@ -297,7 +297,7 @@ lint: $(VENV)/.has-test
 # What Windows refuses to run: see POSIX_COMMANDS in coord/cli/root.py.
 POSIX_COMMANDS := ^coord/cli/(agent/(?!services)|dev/|locks/|migrate/|mirror/|pod/|server/(?!config|backup))
 # The parts of the server that the test cluster does not use, because they need files or POSIX.
-POSIX_SERVER := ^coord/store/(datadir/|engine/(direct_io|durability|lmdb_kv)|log/(commit_floor|redo_file))
+POSIX_SERVER := ^coord/store/(datadir/|engine/(device_reads|direct_io|durability|lmdb_kv)|log/(commit_floor|redo_file))
 
 types: $(VENV)/.has-test
 	@$(BIN)/mypy

@@ -6,6 +6,7 @@ other copies may be lost by then.
 The log and the tree are checked while the server uses them (``coord.store.datadir.verify_files
 --live``), and damage to either stops the server. A damaged or unreadable snapshot is replaced.
 
+Every file is also read from its device, because the page cache hides bad sectors until a reboot.
 A file that cannot be read is not damaged, because the error may pass. The status reports it until a
 check succeeds. A tree that two checks in a row could not read stops the server too, so that the
 next start rebuilds it, but only if the log and the snapshots have just been verified.
@@ -149,7 +150,7 @@ class Scrubber:
 
     async def _check_environment(self, kind: Kind, directory: Path, generation: int = 0) -> None:
         file, module = directory / DATA_FILE, "coord.store.datadir.verify_files"
-        await self._read((kind, generation), file, module, kind, str(directory), "--live")
+        await self._read((kind, generation), file, module, kind, str(directory))
 
     async def _check_snapshots(self) -> bool:
         """Check every snapshot, and return whether all are intact."""
@@ -187,7 +188,7 @@ class Scrubber:
     async def _read(self, key: FileKey, file: Path, module: str, *arguments: str) -> None:
         """Check a file, and record whether it could be read, unless the check is inconclusive."""
         try:
-            await _check(file, module, *arguments)
+            await _check(file, module, *arguments, "--live")
         except UnreadableError as error:
             self._store.read_errors[key] = str(error)
             raise

@@ -28,10 +28,12 @@ from coord.store.datadir.files import (
 from coord.store.datadir.open import LOG
 from coord.store.datadir.verify_files import verify_environment_in_child
 from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.engine.device_reads import read_from_device
 from coord.store.engine.durability import sync_directory
-from coord.store.engine.lmdb_kv import open_reader
+from coord.store.engine.lmdb_kv import DATA_FILE, open_reader
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
+from coord.store.log.redo_file import REDO_FILE
 from coord.store.recovery.clean_shutdown import read_boot_id, why_unsafe
 from coord.store.recovery.snapshot_file import SnapshotFile
 from coord.store.tables.schema import open_tables
@@ -144,6 +146,7 @@ class DirectoryDoctor:
         self._on_part(path)
         try:
             verify_environment_in_child(kind, path)
+            _require_readable(path / DATA_FILE, *matching(path, REDO_FILE))
         except CorruptionError as error:
             return Finding(path, str(error))
         except UnreadableError as error:
@@ -186,6 +189,7 @@ class DirectoryDoctor:
         self._on_part(path)
         try:
             verify_in_child(path)
+            _require_readable(path)
         except CorruptionError as error:
             return Finding(path, str(error))
         except UnreadableError as error:
@@ -226,3 +230,12 @@ class DirectoryDoctor:
         except OSError as error:
             raise StorageError(f"{error.filename}: {error.strerror}") from error
         return destination
+
+
+def _require_readable(*files: Path) -> None:
+    """Raise UnreadableError for a bad sector that the page cache has hidden from a check."""
+    try:
+        for file in files:
+            read_from_device(file, pauses=False)
+    except StorageError as error:
+        raise UnreadableError(str(error)) from error

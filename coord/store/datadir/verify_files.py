@@ -5,6 +5,7 @@
 The page structure is checked without using LMDB. Then the records are read through LMDB. A log must
 have no gaps or lost commits, and a tree must match its state digest. Pass ``--live`` if a server is
 using the file. A read transaction then keeps the server from reusing the pages being checked.
+The file is also read from its device, because the page cache hides bad sectors.
 
 Exit codes: 0 valid, 65 corrupt, 71 inconclusive, 74 unreadable, 78 newer format. Reasons go to
 standard error.
@@ -18,11 +19,12 @@ from pathlib import Path
 
 from coord.model.errors import CorruptionError, MisuseError
 from coord.store.datadir.check_process import check_in_child, run_as_check
+from coord.store.engine.device_reads import read_from_device
 from coord.store.engine.lmdb_kv import DATA_FILE, damage_of, open_reader
 from coord.store.engine.lmdb_structure import live_structural_problems, structural_problems
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
-from coord.store.log.redo_file import REDO_FILE, require_readable
+from coord.store.log.redo_file import REDO_FILE
 from coord.store.tables.tree_metadata import check_records
 
 _CHECKS = ("log", "tree")
@@ -50,8 +52,11 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
         raise CorruptionError(f"{file}: {error}") from error
     finally:
         env.close()
-    if live and kind == "log":
-        require_readable(directory / REDO_FILE)  # A live reader skips it, but a start needs it.
+    if live:
+        # This follows the read transaction, during which the server's writes enlarge the file.
+        read_from_device(file, pauses=True)
+        if kind == "log":  # A live reader skips the redo file, but a start needs it.
+            read_from_device(directory / REDO_FILE, pauses=True)
 
 
 def _refuse(file: Path, problems: list[str]) -> None:

@@ -1,9 +1,10 @@
 """Verifies a snapshot file, as a separate process (see ``check_process`` for the reasons).
 
-    python -m coord.store.datadir.verify_snapshot FILE
+    python -m coord.store.datadir.verify_snapshot FILE [--live]
 
 In order, the checks cover the SHA-256, the page structure (without using LMDB), the tree's
-metadata, and the state digest recomputed from every replicated record.
+metadata, and the state digest recomputed from every replicated record. With ``--live``, for the
+scrub of a running server, the bytes on the device must also equal those that were checked.
 
 A valid file gives one line of JSON and exit code 0. Otherwise the reason goes to standard error,
 with exit code 65 (corrupt), 71 (inconclusive), 74 (unreadable) or 78 (newer format).
@@ -19,6 +20,7 @@ from pathlib import Path
 
 from coord.model.errors import CorruptionError, MisuseError
 from coord.store.datadir.check_process import check_in_child, run_as_check
+from coord.store.engine.device_reads import read_from_device
 from coord.store.engine.lmdb_kv import open_image
 from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.recovery.snapshot_file import SnapshotFile
@@ -47,10 +49,20 @@ def verify_in_child(path: Path) -> None:
     check_in_child(path, __name__, str(path))
 
 
+def _compare_with_device(file: SnapshotFile) -> None:
+    def compare(offset: int, data: bytes) -> None:
+        if data != file.read(offset, len(data)):
+            raise CorruptionError(f"{file.path}: the disk returns other bytes than were written")
+
+    read_from_device(file.path, compare, pauses=True)
+
+
 def _check(arguments: Sequence[str]) -> str:
-    if len(arguments) != 1:
-        raise MisuseError("usage: python -m coord.store.datadir.verify_snapshot FILE")
+    if not arguments or list(arguments[1:]) not in ([], ["--live"]):
+        raise MisuseError("usage: python -m coord.store.datadir.verify_snapshot FILE [--live]")
     file = verify(Path(arguments[0]))
+    if arguments[1:]:
+        _compare_with_device(file)
     metadata = file.metadata
     report = {
         "index": metadata.index,

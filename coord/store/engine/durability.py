@@ -94,7 +94,7 @@ def start_writeback(file: Path, offset: int, size: int) -> None:
                 span = ctypes.c_int64(at), ctypes.c_int64(min(piece, offset + size - at))
                 began_s = time.monotonic()
                 call(opened.fileno(), *span, _SYNC_FILE_RANGE_WRITE_AND_WAIT)
-                _pause_after(began_s)
+                pause_after(began_s)
 
 
 def drop_cache(file: Path) -> None:
@@ -104,7 +104,7 @@ def drop_cache(file: Path) -> None:
             os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def _pause_after(began_s: float) -> None:
+def pause_after(began_s: float) -> None:
     """Sleep after a step of background work, to leave the disk free for log commits. A very quick
     step is assumed not to have used the disk, and gets no pause."""
     pause_s = _PAUSE_FACTOR * (time.monotonic() - began_s)
@@ -126,7 +126,7 @@ def release_gradually(fd: int) -> None:
                 for size in reversed(range(0, found.st_size, RELEASE_BYTES)):
                     began_s = time.monotonic()
                     os.ftruncate(fd, size)
-                    _pause_after(began_s)
+                    pause_after(began_s)
     finally:
         os.close(fd)
 

@@ -17,6 +17,7 @@ on separate pages, after one page header. The value's node holds the number of t
 from __future__ import annotations
 
 import struct
+import sys
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -25,9 +26,9 @@ from coord.model.errors import CorruptionError
 
 _PAGE: Final = struct.Struct("<Q2xHH2x")
 _NODE: Final = struct.Struct("<IHH")
-_META: Final = struct.Struct("<40xI84xQ8xQ")
+_META: Final = struct.Struct("<40xI84xQQQ")
 """The fields read from a meta page: page size, root page of the table that lists the other tables,
-and transaction id."""
+last allocated page, and transaction id."""
 _TABLE: Final = struct.Struct("<40xQ")
 """The root page number in the record that describes a table."""
 _SIGNATURE: Final = struct.pack("<II", 0xBEEFC0DE, 1)
@@ -43,6 +44,25 @@ def is_lmdb(start: bytes) -> bool:
     return start.startswith(_SIGNATURE, _PAGE.size)
 
 
+def check_end(read: Callable[[int, int], bytes], length: int) -> None:
+    """Raise CorruptionError if a value of a file with valid meta pages extends beyond its end.
+
+    A file can be shorter than its allocated pages if the last ones are free, so the values decide.
+    They are read only if the file is that short.
+    """
+    first = read(0, _META.size)
+    if not is_lmdb(first):
+        return
+    page_bytes = _unpack(_META, first, 0)[0]
+    last_page = max(_unpack(_META, meta, 0)[2] for meta in (first, read(page_bytes, _META.size)))
+    if (last_page + 1) * page_bytes > length:
+        # Let short reads mark the end, because a commit may have enlarged the file.
+        pages = Pages(read, sys.maxsize)
+        for table in pages.tables():
+            for _ in pages.scan(table):
+                pass
+
+
 class Pages:
     """Reads the tables of an LMDB file of ``length`` bytes through ``read(offset, size)``."""
 
@@ -53,9 +73,12 @@ class Pages:
         if not is_lmdb(first) or self._page_bytes > _PAGE_BYTES_MAX:
             raise CorruptionError("not an LMDB 0.9 file of a 64-bit little-endian machine")
         metas = map(_META.unpack, (first, self._bytes(self._page_bytes, _META.size)))
-        _, root, _ = max(metas, key=lambda meta: meta[2])
+        _, root, _, _ = max(metas, key=lambda meta: meta[3])
         tables = self._walk(root, b"", None, reverse=False, depth=0)
         self._roots = {name: _unpack(_TABLE, record, 0)[0] for name, record in tables}
+
+    def tables(self) -> list[str]:
+        return [name.decode(errors="replace") for name in self._roots]
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return next((value for _, value in self.scan(table, key, key + b"\0")), None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter
 from collections.abc import Callable
@@ -11,6 +12,7 @@ from typing import Final
 import lmdb.verify
 
 from coord.model.errors import CorruptionError, StorageError
+from coord.store.engine.lmdb_pages import check_end
 
 _LIVE_PASSES: Final = 3
 _PAST_THE_END: Final = ("beyond EOF", "unreadable (overflow)")
@@ -33,11 +35,27 @@ def structural_problems(file: Path) -> list[str]:
     """
     try:
         problems = _verify(str(file))
+        return _cut_values(file) if _are_spare_pages(problems) else problems
     except (lmdb.verify.VerifyError, FileNotFoundError, NotADirectoryError) as error:
         raise CorruptionError(f"{file}: {error}") from error
     except OSError as error:
         raise StorageError(f"{file}: {error.strerror}") from error
-    return [] if _are_spare_pages(problems) else problems
+
+
+def _cut_values(file: Path) -> list[str]:
+    """Report a file that ends inside a large value, of which the verifier reads only the first
+    page. LMDB would die of SIGBUS on the rest, as it does on a bad sector."""
+    with file.open("rb") as opened:
+
+        def read(offset: int, size: int) -> bytes:
+            opened.seek(offset)
+            return opened.read(size)
+
+        try:
+            check_end(read, os.fstat(opened.fileno()).st_size)
+        except CorruptionError as error:
+            return [str(error)]
+    return []
 
 
 def live_structural_problems(file: Path) -> list[str]:

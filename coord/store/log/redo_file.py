@@ -8,45 +8,15 @@ other. A half is reused only after a checkpoint has copied its commits into the 
 from __future__ import annotations
 
 import errno
-import mmap
 import os
 from pathlib import Path
 from typing import Final
 
 from coord.model.errors import StorageError
-from coord.model.limits import KIB
 from coord.store.engine.durability import sync_all, sync_data
 from coord.store.log.redo_records import blocks_bytes
 
 REDO_FILE: Final = "redo"
-_READ_BYTES: Final = 256 * KIB
-
-
-def require_readable(path: Path) -> None:
-    """Read a redo file that a server is writing, and raise StorageError if that fails.
-
-    The read bypasses the page cache where the file system allows it. The server writes with direct
-    I/O, so a cached read could leave outdated pages for the next start to replay.
-    """
-    try:
-        try:
-            _read_through(path, getattr(os, "O_DIRECT", 0))
-        except OSError as error:
-            if error.errno != errno.EINVAL:
-                raise
-            _read_through(path, 0)
-    except OSError as error:
-        raise StorageError(f"{path}: cannot be read: {error.strerror}") from error
-
-
-def _read_through(path: Path, flags: int) -> None:
-    # Direct I/O needs an aligned buffer, which an anonymous memory map is.
-    with (
-        open(path, "rb", buffering=0, opener=lambda it, how: os.open(it, how | flags)) as file,
-        mmap.mmap(-1, _READ_BYTES) as buffer,
-    ):
-        while file.readinto(buffer):
-            pass
 
 
 class RedoFile:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import fcntl
+import io
 import mmap
 import os
 import subprocess
@@ -13,7 +15,9 @@ import pytest
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.store.datadir.check_process import UnreadableError
+from coord.store.datadir.quarantine import DirectoryDoctor
 from coord.store.datadir.verify_files import verify_environment, verify_environment_in_child
+from coord.store.engine import device_reads
 from tests.support.store.store_fixtures import DirectoryMachine
 
 GROW = """
@@ -107,3 +111,57 @@ def test_a_log_whose_redo_file_cannot_be_read_is_unreadable(environment):
     redo.mkdir()
     with pytest.raises(UnreadableError, match="redo: cannot be read"):
         verify_environment_in_child(*environment, live=True)
+
+
+@pytest.mark.parametrize("live", [False, True])
+def test_a_file_cut_inside_a_large_value_is_corrupt(environment, live):
+    """py-lmdb's verifier reads only the first page of the value."""
+    for _ in range(4):  # The last commit reuses free pages for everything but the value.
+        subprocess.run([sys.executable, "-c", GROW, environment[1]], check=True)
+    file = environment[1] / "data.mdb"
+    os.truncate(file, file.stat().st_size - mmap.PAGESIZE)
+    assert lmdb.verify.verify(str(file)) == []
+    with pytest.raises(CorruptionError, match="beyond the end"):
+        verify_environment(*environment, live=live)
+
+
+def fail_direct_reads(monkeypatch, file, number):
+    """Make direct reads of a file fail, while the page cache still answers."""
+
+    class Failing(io.FileIO):
+        def readinto(self, buffer):
+            if self.name == file and fcntl.fcntl(self, fcntl.F_GETFL) & os.O_DIRECT:
+                raise OSError(number, os.strerror(number))
+            return super().readinto(buffer)
+
+    def opened(path, mode, buffering, opener):
+        return Failing(path, mode, opener=opener)
+
+    if not hasattr(os, "O_DIRECT"):
+        pytest.skip("the platform has no direct I/O")
+    monkeypatch.setattr(device_reads, "open", opened, raising=False)
+
+
+@pytest.mark.slow
+def test_a_bad_sector_under_the_page_cache_is_found_by_the_scrub_and_by_repair(
+    environment, monkeypatch
+):
+    fail_direct_reads(monkeypatch, environment[1] / "data.mdb", errno.EIO)
+    with pytest.raises(StorageError, match=r"data\.mdb: cannot be read") as raised:
+        verify_environment(*environment, live=True)
+    assert not isinstance(raised.value, CorruptionError)
+    with pytest.raises(UnreadableError, match=r"data\.mdb: cannot be read"):
+        DirectoryDoctor(environment[1].parent).examine()
+    verify_environment(*environment)  # A restore can still save what the cache holds.
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_whole_file_is_read_whether_or_not_direct_io_is_refused(
+    tmp_path, monkeypatch, is_refused
+):
+    file, content, found = tmp_path / "file", os.urandom(2**21 + 1), {}
+    file.write_bytes(content)
+    if is_refused:
+        fail_direct_reads(monkeypatch, file, errno.EINVAL)
+    device_reads.read_from_device(file, found.__setitem__, pauses=True)
+    assert b"".join(found.values()) == content

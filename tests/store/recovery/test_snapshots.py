@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import runpy
 import subprocess
 import sys
 import threading
@@ -17,6 +18,7 @@ from coord.raft.types import Index, Membership, SnapshotMeta, Term
 from coord.store.datadir import check_process
 from coord.store.datadir.check_process import check_in_child
 from coord.store.datadir.verify_snapshot import verify, verify_in_child
+from coord.store.engine import device_reads
 from coord.store.engine.lmdb_kv import LmdbEnvironment, open_image
 from coord.store.log.raft_log import LogWrite
 from coord.store.recovery import snapshot_file
@@ -666,3 +668,19 @@ def test_a_directory_and_a_simulated_disk_reach_the_same_state(tmp_path: Path) -
     assert state_of(stores[0]) == state_of(stores[1])
     for store in stores:
         store.close(clean=True)
+
+
+@pytest.mark.parametrize(("flags", "status"), [([], 0), (["--live"], check_process.DAMAGED)])
+def test_the_scrub_rejects_a_cached_snapshot_whose_bytes_on_the_device_differ(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: list[str], status: int
+) -> None:
+    path, _ = snapshot_of(tmp_path)
+    on_device, read = tmp_path / "on-device", device_reads.read_from_device
+    on_device.write_bytes(b"?" + path.read_bytes()[1:])
+    monkeypatch.setattr(
+        device_reads, "read_from_device", lambda _, *rest, **how: read(on_device, *rest, **how)
+    )
+    monkeypatch.setattr(sys, "argv", ["verify_snapshot", str(path), *flags])
+    with pytest.raises(SystemExit) as ended:
+        runpy.run_path(verify.__code__.co_filename, run_name="__main__")
+    assert ended.value.code == status

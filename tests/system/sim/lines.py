@@ -37,6 +37,7 @@ SHELLS: Final = (
     "store/datadir/check_process.py",
     "store/log/commit_floor.py",
     "store/datadir/files.py",
+    "store/engine/device_reads.py",
     "store/engine/file_system.py",
     "store/engine/lmdb_kv.py",
     "store/datadir/lock.py",
