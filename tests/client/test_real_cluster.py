@@ -257,3 +257,18 @@ async def test_guarded_transaction_succeeds_only_while_the_lock_is_held(real: Cl
 
         assert isinstance(outcome[0], Exception)
         assert await one.exists("/forbidden") is None
+
+
+async def test_without_a_quorum_only_a_client_without_a_session_gets_a_backup(
+    real: Cluster,
+) -> None:
+    async with connect(real[1].client, request_timeout_s=PATIENCE_S) as client:
+        await client.create("/kept")
+        written = await client.sync()
+        assert (await client.admin.backup())[0] >= written
+        real[2].kill()
+        real[3].kill()
+        with pytest.raises(errors.CoordError):
+            await client.admin.backup(timeout_s=2)
+        async with connect(real[1].client, session=False) as alone:
+            assert (await alone.admin.backup(timeout_s=PATIENCE_S))[0] >= written

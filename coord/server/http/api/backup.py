@@ -7,10 +7,13 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
+from coord.model import requests as rq
 from coord.model.errors import CoordError, LimitError
 from coord.model.paths import ROOT
+from coord.model.types import ReadLevel
 from coord.node.gateway.auth.disclosure import of_subtree
 from coord.server.http.api.nodes import BYTES
+from coord.server.http.common.schemas import LEVEL
 from coord.server.http.common.waiting import CHUNK_BYTES, send
 from coord.server.http.context.calls import Call, Endpoint
 from coord.server.http.context.rights import require_backup_access
@@ -28,6 +31,10 @@ async def backup(call: Call) -> web.StreamResponse:
     The file's last 32 bytes are the SHA-256 of the rest. The Coord-Checksum header repeats them.
     """
     require_backup_access(call)
+    if call.query.level() is not ReadLevel.STALE:
+        async with call.caller() as caller:
+            await caller.ask(rq.Sync(ROOT))
+        require_backup_access(call)  # The writes that the server had missed may revoke the grant.
     services = call.services
     if services.backing_up.locked():
         raise LimitError("another backup is in progress; retry later")
@@ -93,8 +100,10 @@ ENDPOINTS: Final = (
         backup,
         "Download a verified snapshot of the current state",
         {"type": "string", "format": "binary"},
+        query={"level": LEVEL},
         answer_type=BYTES,
-        notes="This requires an operator or the `backup` grant. The snapshot has this server's"
-        " state, even if the server is behind.",
+        notes="This requires an operator or the `backup` grant. The snapshot has every write that"
+        " was acknowledged before the request, so a server without a quorum answers 503. With"
+        " `level=stale`, the server sends its own state, which may lack acknowledged writes.",
     ),
 )

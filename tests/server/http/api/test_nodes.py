@@ -11,7 +11,7 @@ import pytest
 
 from coord.server.http.api import deletes
 from coord.server.http.backend import as_of
-from tests.server.http.api.conftest import ANN, BOB, Api
+from tests.server.http.api.conftest import ANN, BOB, ROOT, Api
 
 BINARY = bytes(range(256))
 BYTES = "application/octet-stream"
@@ -344,6 +344,10 @@ async def test_without_a_quorum_stale_reads_are_served_and_other_requests_get_50
         refused = await api.refused(method, path, body)
         assert (refused.status, refused.json["code"]) == (503, "not-ready"), path
         assert refused.json["definite"] is True
+    assert (await api.refused("GET", "/v1/backup", headers=ROOT)).status == 503
+    async with api.client.get(api.url("/v1/backup?level=stale"), headers=ROOT) as backup:
+        assert backup.status == 200
+        assert len(await backup.read()) == backup.content_length
     assert (await api.get("/v1/nodes/q?level=stale"))["value"] == "x"
     assert (await api.get("/v1/children/?level=stale"))["children"]
 
