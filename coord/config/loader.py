@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from coord.config.bounds import broken_bounds, followed_defaults
 from coord.config.memory import lowered_defaults
 from coord.config.options import OPTIONS
 from coord.config.parsers import show_bytes
@@ -75,7 +76,10 @@ def load(
     origins = {key: origin for key, (_, origin) in merged.items()}
     warnings = _cancelled(from_file, merged) + _misspelled(environment, merged)
     if not problems:
-        problems += _broken_relations(values)
+        given = {key for key, origin in origins.items() if origin != DEFAULT}
+        for key, (value, cause) in followed_defaults(values, given).items():
+            values[key], origins[key] = value, f"{DEFAULT} that follows {cause}"
+        problems += broken_bounds(values, origins) + _broken_relations(values)
     if not problems and listens:
         # Requiring client certificates without TLS is an error. But a user who gives
         # tls.mode and all three listeners' modes may just have copied every default. In that case,
@@ -239,32 +243,7 @@ def _misspelled(environment: Mapping[str, str], merged: _Layer) -> list[str]:
 
 
 def _broken_relations(values: Mapping[str, Any]) -> list[str]:
-    def named(key: str) -> str:
-        return f"{key} ({OPTIONS[key].show(values[key])})"
-
-    def broken(low: str, high: str, rule: str) -> str:
-        return f"{named(low)} {rule} {named(high)}"
-
     found = []
-    heartbeat, shortest = "raft.heartbeat_ms", "raft.election_timeout_ms_min"
-    longest, session = "raft.election_timeout_ms_max", "sessions.timeout_ms_min"
-    quota, room = "storage.quota_bytes", "storage.map_bytes"
-    if values[heartbeat] * 3 > values[shortest]:
-        found.append(broken(heartbeat, shortest, "must be at most a third of"))
-    if values[quota] * 3 > values[room]:  # Data can take twice its size in half-full LMDB pages.
-        found.append(broken(quota, room, "must be at most a third of"))
-    if values[shortest] >= values[longest]:
-        found.append(broken(shortest, longest, "must be below"))
-    if values["raft.stuck_commit_ms"] <= values[longest]:
-        found.append(broken(longest, "raft.stuck_commit_ms", "must be below"))
-    if values[longest] > values[session]:
-        found.append(broken(longest, session, "must not exceed"))
-    for low, high in (
-        (session, "sessions.timeout_ms_max"),
-        ("limits.connections_per_address_max", "limits.connections_max"),
-    ):
-        if values[low] > values[high]:
-            found.append(broken(low, high, "must not exceed"))
     if values["node.client"] == values["node.peer"]:
         found.append(f"node.client and node.peer are both {values['node.peer']}")
     if values["zookeeper.super_digest"] and values["zookeeper.super_digest_file"]:

@@ -304,17 +304,24 @@ def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
 @pytest.mark.parametrize(
     ("changes", "keys"),
     [
-        ({"raft__heartbeat_ms": 200}, ("raft.heartbeat_ms", "raft.election_timeout_ms_min")),
         (
-            {"raft__election_timeout_ms_min": 800},
+            {"raft__heartbeat_ms": 200, "raft__election_timeout_ms_min": 400},
+            ("raft.heartbeat_ms", "raft.election_timeout_ms_min"),
+        ),
+        (
+            {"raft__heartbeat_ms": 200, "raft__election_timeout_ms_max": 500},
+            ("raft.heartbeat_ms", "default that follows raft.election_timeout_ms_max"),
+        ),
+        (
+            {"raft__election_timeout_ms_min": 800, "raft__election_timeout_ms_max": 800},
             ("raft.election_timeout_ms_min", "raft.election_timeout_ms_max"),
         ),
         (
-            {"raft__election_timeout_ms_max": 1_500},
+            {"raft__election_timeout_ms_max": 1_500, "sessions__timeout_ms_min": 1_000},
             ("raft.election_timeout_ms_max", "sessions.timeout_ms_min"),
         ),
         (
-            {"raft__stuck_commit_ms": 700},
+            {"raft__stuck_commit_ms": 700, "raft__election_timeout_ms_max": 800},
             ("raft.election_timeout_ms_max", "raft.stuck_commit_ms"),
         ),
         (
@@ -322,10 +329,13 @@ def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
             ("sessions.timeout_ms_min", "sessions.timeout_ms_max"),
         ),
         (
-            {"limits__connections_max": 10},
+            {"limits__connections_max": 10, "limits__connections_per_address_max": 10_000},
             ("limits.connections_per_address_max", "limits.connections_max"),
         ),
-        ({"storage__map_bytes": "47GiB"}, ("storage.quota_bytes", "storage.map_bytes")),
+        (
+            {"storage__map_bytes": "47GiB", "storage__quota_bytes": "16GiB"},
+            ("storage.quota_bytes", "storage.map_bytes"),
+        ),
         ({"node__client": "127.0.0.1:2281"}, ("node.client", "node.peer")),
         ({"peers__dial": "1=127.0.0.1:1"}, ("peers.dial", "this server")),
     ],
@@ -471,3 +481,49 @@ def test_required_client_auth_without_tls_is_an_error_unless_a_file_lists_the_de
 def test_the_client_variable_coord_tls_causes_a_warning_if_the_server_has_no_tls() -> None:
     assert "TLS is off" in loaded(BASE, {"COORD_TLS": "true"}).warnings[0]
     assert not loaded({**BASE, "tls.dir": "a"}, {"COORD_TLS": "true"}).warnings
+
+
+@pytest.mark.parametrize(
+    ("given", "followed"),
+    [
+        ({"limits.connections_max": 2_000}, {"limits.connections_per_address_max": 2_000}),
+        ({"limits.connections_max": 20_000}, {}),
+        ({"limits.connections_per_address_max": 20_000}, {"limits.connections_max": 20_000}),
+        ({"limits.multi_bytes_max": "512MiB"}, {"limits.output_bytes_max": 544 << 20}),
+        ({"storage.map_bytes": "3GiB"}, {"storage.quota_bytes": 1 << 30}),
+        ({"storage.quota_bytes": "32GiB"}, {"storage.map_bytes": 96 << 30}),
+        ({"sessions.timeout_ms_min": "90s"}, {"sessions.timeout_ms_max": 90_000}),
+        ({"raft.stuck_commit_ms": 700}, {"raft.election_timeout_ms_max": 680}),
+        (
+            {"raft.heartbeat_ms": 200},
+            {
+                "raft.election_timeout_ms_min": 800,
+                "raft.election_timeout_ms_max": 1_600,
+                "sessions.timeout_ms_min": 1_600,
+            },
+        ),
+        (
+            {"raft.election_timeout_ms_max": 2_000},
+            {"raft.stuck_commit_ms": 4_000, "sessions.timeout_ms_min": 2_000},
+        ),
+        (
+            {"raft.election_timeout_ms_max": 400},
+            {"raft.election_timeout_ms_min": 200, "raft.heartbeat_ms": 50},
+        ),
+        (
+            {"raft.election_timeout_ms_max": 400, "raft.heartbeat_ms": 100},
+            {"raft.election_timeout_ms_min": 300},
+        ),
+        (
+            {"raft.election_timeout_ms_min": 800, "sessions.timeout_ms_max": 1_200},
+            {"raft.election_timeout_ms_max": 1_200, "sessions.timeout_ms_min": 1_200},
+        ),
+    ],
+)
+def test_a_default_follows_the_setting_that_bounds_it(given, followed) -> None:
+    usual = loaded().plain
+    config = loaded(environment={OPTIONS[key].variable: str(it) for key, it in given.items()})
+
+    changed = {key: it for key, it in config.plain.items() if it != usual[key] and key not in given}
+    assert changed == followed
+    assert all(config.origins[key].startswith("default that follows") for key in followed)

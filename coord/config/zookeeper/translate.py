@@ -378,12 +378,18 @@ class _Translator:
         tick_ms = self._zoo.number("tickTime", _TICK_MS)
         if tick_ms <= 0:
             raise self._zoo.entries["tickTime"].error("must be positive")
-        for end, ticks in (("min", 2), ("max", 20)):
-            source = f"{end}SessionTimeout"
-            given = self._zoo.number(source, -1)
-            if given == -1:
-                source, given = f"{source} ({ticks} times tickTime)", ticks * tick_ms
-            self._carry(source, f"sessions.timeout_ms_{end}", given)
+        lowest, highest = (self._zoo.number(f"{end}SessionTimeout", -1) for end in ("min", "max"))
+        for end, given, ticks, bounded in (
+            ("min", lowest, 2, 2 * tick_ms if highest == -1 else min(2 * tick_ms, highest)),
+            ("max", highest, 20, max(20 * tick_ms, lowest)),
+        ):
+            source, key = f"{end}SessionTimeout", f"sessions.timeout_ms_{end}"
+            if given != -1:
+                self._carry(source, key, given)
+            elif bounded == ticks * tick_ms:
+                self._carry(f"{source} ({ticks} times tickTime)", key, bounded)
+            else:  # ZooKeeper's default contradicts the other limit, and follows it.
+                self._carry(source, key, bounded)
 
     def _schemes(self) -> None:
         zoo, settings = self._zoo, self._settings
