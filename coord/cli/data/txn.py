@@ -34,7 +34,8 @@ def txn_command(target: Target, operations: tuple[str, ...], inherit: bool | Non
 
     A JSON object or array is stored as written. Put any other value in single or double quotes if
     it contains spaces, quotes or backslashes; in double quotes, write \" and \\. The enclosing
-    quotes are not stored, so a JSON string needs two pairs, as in '"on"'.
+    quotes are not stored, so a JSON string needs two pairs, as in '"on"'. A no-break space, another
+    Unicode space or an invisible separator is refused outside quotes.
 
     Quotes and backslashes inside an unquoted value are removed as in a shell, so C:\dir becomes
     C:dir. You get a warning if they look like part of the value. Invalid JSON that would lose its

@@ -11,12 +11,18 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import unicodedata
 from typing import Final, NamedTuple
 
 _SPACE: Final = " \t\r\n"
 _QUOTED: Final = r"""'[^']*'|"(?:[^"\\]|\\.)*\""""
 _WORD: Final = re.compile(rf"""(?:{_QUOTED}|\\.|[^{_SPACE}'"\\])+(?![^{_SPACE}])""", re.DOTALL)
 _START: Final = re.compile(f"[^{_SPACE}]")
+_QUOTED_OR_BLANK: Final = re.compile(
+    rf"{_QUOTED}|\\.|(?P<blank>[\s\u180e\u200b\u2060-\u2064\u2800\u3164\ufeff\uffa0])", re.DOTALL
+)
+"""Finds the spaces and invisible separators in a word that are neither quoted nor escaped. The
+joiners U+200C and U+200D are not among them, because they belong to Persian words and to emoji."""
 _WHOLLY_QUOTED: Final = re.compile(
     r"""(?:'[^']*'(?!')|"(?:[^"\\]|\\.)*"(?!")|\\['"])+""", re.DOTALL
 )
@@ -109,5 +115,13 @@ def _word(line: str, start: int, *, is_value: bool) -> Word:
     if found is None:
         reason = "No closing quotation, or a backslash at the end"
         raise QuotingError(reason, start if is_value else None)
+    for part in _QUOTED_OR_BLANK.finditer(found[0]):
+        if blank := part["blank"]:
+            name = unicodedata.name(blank, "control character").lower()
+            raise QuotingError(
+                f"U+{ord(blank):04X} ({name}) is outside quotes; replace it with an ordinary space,"
+                " delete it, or quote the word that it belongs to",
+                None,
+            )
     is_joined = not is_value and bool(_APOSTROPHES.match(found[0]))
     return Word(shlex.split(found[0])[0], start, found.end(), is_joined)

@@ -206,3 +206,19 @@ def test_only_json_is_read_differently_from_a_shell(written) -> None:
         if data != released:
             assert data == written.strip()
             assert isinstance(json.loads(data, strict=False), dict | list)
+
+
+@pytest.mark.parametrize("blank", "\u00a0\u2003\u202f\u3000\u2028\u200b\u2060\ufeff\x0b\x85")
+def test_a_unicode_space_or_invisible_separator_is_accepted_only_in_quotes(blank: str) -> None:
+    for line in ("create /mode_on", "create_/a", "set /a on_", "set /a 'on'_7", "_delete /a"):
+        with pytest.raises(BadArgumentsError, match=rf"U\+{ord(blank):04X} \(.+\) is outside"):
+            txn_syntax.parse([line.replace("_", blank)])
+    for written, value in (("'a_b'", "a_b"), ('"a_b"', "a_b"), (r"a\_b", "a_b"), ('["_"]',) * 2):
+        operation = txn_syntax.parse_line(f"set /a {written}".replace("_", blank))
+        assert operation == Set("/a", value.replace("_", blank).encode(), -1)
+
+
+def test_a_no_break_space_is_named_and_a_joiner_stays_part_of_its_word() -> None:
+    with pytest.raises(BadArgumentsError, match="no-break space"):
+        txn_syntax.parse_line("create /mode\u00a0on")
+    assert txn_syntax.parse_line("set /a 👩\u200d💻") == Set("/a", "👩\u200d💻".encode(), -1)
