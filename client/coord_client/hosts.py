@@ -60,7 +60,7 @@ def join_hosts(hosts: str | Sequence[str]) -> str:
     entries = list(given) if isinstance(given, Iterable) else []
     if not entries or not all(isinstance(entry, str) for entry in entries):
         raise MisuseError(f"hosts must be a connect string or a list of host:port, not {hosts!r}")
-    parts = [_SCHEME.sub(r"\1", entry).rstrip("/").partition("/") for entry in entries]
+    parts = [_SCHEME.sub(r"\1", entry).strip().rstrip("/").partition("/") for entry in entries]
     chroots = sorted({slash + path for _, slash, path in parts if path})
     if len(chroots) > 1:
         raise MisuseError(f"the hosts have different chroots: {', '.join(chroots)}")
@@ -83,8 +83,9 @@ def shuffled(items: Iterable[T], spread: float) -> list[T]:
 def parse_connect_string(text: str) -> ConnectString:
     """Parse ``h1:2181,h2,[::1]:2183/app``: hosts with optional ports, and an optional chroot.
 
-    A ``zk://`` prefix and a trailing comma are ignored, and each host may repeat the chroot. Raises
-    MisuseError for an invalid host and BadArgumentsError for an invalid chroot.
+    A ``zk://`` prefix, a trailing comma and white space after a host or the chroot are ignored.
+    Each host may repeat the chroot. Raises MisuseError for an invalid host and BadArgumentsError
+    for an invalid chroot.
 
     ``unix:/PATH`` names a server's Unix socket, without other hosts or a chroot.
     """
@@ -93,9 +94,9 @@ def parse_connect_string(text: str) -> ConnectString:
     text = _SCHEME.sub(r"\1", text)
     if url := re.search(r"(?:^|,)\s*(\w+://)", text):
         raise MisuseError(f"{url[1]} is not supported: give host:port, with the client port")
-    text = re.sub(r",\s*$", "", text)
+    text = re.sub(r",\s*$", "", text).rstrip()
     if _has_hosts_after_chroot(text):
-        text = join_hosts([entry.strip() for entry in text.split(",")])
+        text = join_hosts(text.split(","))
     hosts, slash, path = text.partition("/")
     chroot = (slash + path).rstrip("/")
     if chroot:

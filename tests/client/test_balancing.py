@@ -79,7 +79,7 @@ def test_every_order_of_shuffled_hosts_is_equally_likely():
 
 def test_hosts_can_be_a_list(real):
     """Any entry may have the chroot suffix."""
-    assert join_hosts(["h1/app", "h2:1", "h3/app/"]) == "h1,h2:1,h3/app"
+    assert join_hosts(["h1/app ", "h2:1", "h3/app/"]) == "h1,h2:1,h3/app"
     with sync.connect(list(real.servers.values())) as client:
         assert client.exists("/")
 
