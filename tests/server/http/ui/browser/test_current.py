@@ -5,6 +5,8 @@ from __future__ import annotations
 import signal
 from contextlib import closing
 
+import pytest
+
 from coord.model.acl import ALL, READ, Acl
 from coord_client import digest_id
 from coord_client.sync import connect
@@ -126,6 +128,29 @@ def test_size_gives_its_age_and_scans_again_on_a_return(tab, client):
     client.create("/sized/c")
     set_hidden(page, is_hidden=False)
     panel.get_by_text("in 4 znodes, and").wait_for()
+
+
+@pytest.mark.parametrize("name", ["history", "deleted"])
+@pytest.mark.parametrize("is_past", [False, True])
+def test_history_and_deleted_follow_a_missing_or_past_znode(new_tab, client, name, is_past):
+    """One transaction creates and deletes the znode, so the feed never sees it exist."""
+    path = f"/brief-{name}-{is_past}"
+
+    def come_and_go(child):
+        changes = client.transaction().create(path, child.encode()).create(f"{path}/{child}")
+        changes.delete(f"{path}/{child}").delete(path).commit()
+
+    client.create(path, b"former")
+    client.create(f"{path}/former")
+    at = f"&at={client.sync()}" if is_past else ""
+    client.delete(path, recursive=True)
+    panel = (
+        new_tab(errors_allowed=True).open(f"#/tree{path}?tab={name}{at}").get_by_role("tabpanel")
+    )
+    panel.get_by_role("table").get_by_text("former").wait_for()
+    for child in ("second", "third"):
+        come_and_go(child)
+        panel.get_by_role("table").get_by_text(child).wait_for()
 
 
 def test_a_frozen_server_stops_being_live_within_ten_seconds(chromium, server):

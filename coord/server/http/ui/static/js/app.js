@@ -119,6 +119,12 @@ export function readQuery(more = {}) {
   return app.asOf === null ? { level: "stale", ...more } : { revision: app.asOf, ...more };
 }
 
+/** Resolves once the server is past `revision`, checking every `ms`. It serves data that the feed does not report. */
+export async function untilPast(revision, visit, ms) {
+  do await visit.sleep(ms);
+  while (!(app.pulse?.revision > revision));
+}
+
 export function go(view, path, query) {
   location.hash = address(view, path, query);
 }

@@ -1,6 +1,6 @@
 // The Deleted tab: a znode's recently deleted children, with restore buttons.
 
-import { app } from "/page/js/app.js";
+import { app, untilPast } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
 import { h, patch, replace } from "/page/js/dom.js";
 import { count, decodedElement, namedText, shownName, when } from "/page/js/format.js";
@@ -20,7 +20,7 @@ export class DeletedTab {
   constructor() {
     this.list = null;
     app.addEventListener("login", () => this.isShown && patch(this.list.element, loading()));
-    app.addEventListener("reload", () => this.isShown && refresh(Object.assign(this.list, { shown: null })));
+    app.addEventListener("reload", () => this.isShown && reload(this.list));
   }
 
   get isShown() {
@@ -34,10 +34,14 @@ export class DeletedTab {
       replace(body, element);
     }
     this.list.mayRestore = allowed.includes("create_children");
+    // Only the stat of a present znode tells when its children change.
+    this.list.isPolled = !node || app.asOf !== null;
     this.list.wanted = `${node?.stat.children_revision} ${node?.stat.acl_version} ${this.list.mayRestore}`;
     refresh(this.list);
   }
 }
+
+const reload = (list) => refresh(Object.assign(list, { shown: null }));
 
 /** Reloads until the list is current, pausing between loads because each one searches the history. */
 async function refresh(list) {
@@ -46,11 +50,13 @@ async function refresh(list) {
   while (list.element.isConnected && list.shown !== list.wanted) {
     const began = performance.now();
     list.shown = list.wanted;
+    list.revision = app.pulse?.revision ?? 0;
     await load(list);
     const rest = Math.max(REST_MS_MIN, REST_TIMES * (performance.now() - began));
     await list.visit.sleep(rest);
   }
   list.isLoading = false;
+  if (list.isPolled) untilPast(list.revision, list.visit.begin("poll"), REST_MS_MIN).then(() => reload(list));
 }
 
 async function load(list) {

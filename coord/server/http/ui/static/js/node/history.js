@@ -1,7 +1,7 @@
 // The History tab: a znode's changes, their authors, and the difference between any two values.
 
 import { mayRestore } from "/page/js/actions.js";
-import { app, nodeAddress } from "/page/js/app.js";
+import { app, nodeAddress, untilPast } from "/page/js/app.js";
 import { badge, empty, namedSession, problemBox, table } from "/page/js/controls.js";
 import { h, keep, patch, replace } from "/page/js/dom.js";
 import { bytes as size, count, moment, namedText, shownName, when } from "/page/js/format.js";
@@ -14,6 +14,8 @@ import { recalled, remember, replaceAddress } from "/page/js/view_state.js";
 
 const PAGE = 50;
 const PREVIEW = 90;
+const REST_TIMES = 10;
+const REST_MS_MIN = 2000;
 const KINDS = {
   created: ["created", "good"],
   data: ["value", "accent"],
@@ -40,6 +42,9 @@ export class HistoryTab {
   /** Each navigation brings a new `query` object, which overrides the user's choice of changes. */
   draw(body, path, node, allowed, query, visit) {
     this.mayRestore = mayRestore(allowed);
+    // The feed says nothing of a missing znode that comes and goes between two updates, as a lock's
+    // holder does. A past znode does not change at all.
+    this.isPolled = !node || app.asOf !== null;
     const key = `${path} ${node?.stat.modified_revision ?? 0} ${node?.stat.acl_version ?? 0} ${this.mayRestore}`;
     if (key === this.key && query === this.query && visit === this.visit && body.contains(this.element)) return;
     if (query !== this.query || path !== this.path) this.chosen = query.from && query.to ? { from: query.from, to: query.to } : null;
@@ -51,6 +56,7 @@ export class HistoryTab {
   async load(before) {
     const path = this.path;
     const visit = this.visit.begin("changes");
+    const [began, revision] = [performance.now(), app.pulse?.revision ?? 0];
     try {
       let [changes, next] = [before === undefined ? [] : this.changes, before];
       // The user may have asked for older changes before.
@@ -66,6 +72,8 @@ export class HistoryTab {
       return;
     }
     this.drawAll();
+    if (this.isPolled)
+      untilPast(revision, visit, Math.max(REST_MS_MIN, REST_TIMES * (performance.now() - began))).then(() => this.load());
   }
 
   read(visit, query) {
