@@ -202,6 +202,20 @@ def test_a_panel_that_failed_to_load_does_not_say_none_and_recovers(new_tab, cli
     panel(page, "Locks").get_by_text(f"{top}/lock").wait_for()
 
 
+def test_an_empty_panel_gives_the_time_of_its_scan(tab):
+    tab.page.route("**/v1/elections?*", lambda route: route.fulfill(json={"elections": []}))
+    elections = panel(open_services(tab), "Elections")
+    elections.get_by_text("none when scanned at").locator("time").wait_for()
+
+
+def test_an_ephemeral_znode_names_its_owner_without_the_address_which_a_reconnect_changes(
+    tab, client, top
+):
+    client.create(f"{top}/owned", mode=CreateMode.EPHEMERAL)
+    details = tab.open(f"#/tree{top}/owned").get_by_role("complementary", name="Details")
+    details.get_by_text(f"owned by session {client.session_id:#x} (orders-service)").wait_for()
+
+
 def test_a_pressed_button_acts_on_its_own_row_after_the_rows_have_moved(tab, client, top):
     path = f"{top}/web"
     join(client, path, "b")

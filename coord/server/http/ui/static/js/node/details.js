@@ -1,44 +1,23 @@
 // The Details tab: a znode's metadata and watchers.
 
-import { badge, detailList, problemBox, sessionLink, table } from "/page/js/controls.js";
+import { badge, detailList, namedSession, problemBox, sessionLink, table } from "/page/js/controls.js";
 import { h, patch } from "/page/js/dom.js";
-import { bytes, count, counted, duration, moment, namedText, shownName, when } from "/page/js/format.js";
+import { bytes, count, counted, duration, moment, shownName, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
 import { app } from "/page/js/app.js";
 
 /** The feed does not report watchers, so they are polled. */
 const WATCHERS_EVERY_MS = 5000;
 
-/** A znode's metadata, with the client that owns it. It lives as long as `visit`. */
-export class StatDetails {
-  constructor(element, visit) {
-    Object.assign(this, { element, visit, session: null, owner: null });
-  }
-
-  draw(node) {
-    this.node = node;
-    if (node.stat.owner_session !== this.session) this.loadOwner(node.stat.owner_session);
-    patch(this.element, statList(node, this.owner));
-  }
-
-  async loadOwner(session) {
-    Object.assign(this, { session, owner: null });
-    const visit = this.visit.begin("owner");
-    if (!session) return;
-    this.owner = await visit.get(`/v1/sessions/${session}`).catch(() => null);
-    this.draw(this.node);
-  }
-}
-
 export class DetailsTab {
   constructor(path, visit) {
     this.visit = visit;
-    this.stat = new StatDetails(h("section"), visit);
-    this.elements = [this.stat.element, app.asOf === null && watchers(path, visit)].filter(Boolean);
+    this.stat = h("section");
+    this.elements = [this.stat, app.asOf === null && watchers(path, visit)].filter(Boolean);
   }
 
   draw(node) {
-    this.stat.draw(node);
+    patch(this.stat, statList(node));
   }
 }
 
@@ -49,7 +28,7 @@ export function typeBadge({ stat, mode, ttl_ms: ttl }) {
   return mode === "container" ? badge("container", "accent") : null;
 }
 
-function statList(node, owner) {
+export function statList(node) {
   const { stat } = node;
   return detailList([
     ["Created", when(stat.created_ms), revision(stat.created_revision)],
@@ -69,7 +48,7 @@ function statList(node, owner) {
       `version ${count(stat.acl_version)}`,
       muted(stat.acl_version ? ` changed ${times(stat.acl_version)}` : " never changed"),
     ],
-    ["Lifetime", lifetime(node, owner)],
+    ["Lifetime", lifetime(node)],
   ]);
 }
 
@@ -77,7 +56,7 @@ const muted = (text) => h("span.muted", {}, text);
 const revision = (number) => muted(` · revision ${number}`);
 const times = (number) => (number === 1 ? "once" : `${count(number)} times`);
 
-function lifetime(node, client) {
+function lifetime(node) {
   const { stat, mode, ttl_ms: ttl } = node;
   const owner = stat.owner_session;
   if (ttl) {
@@ -87,12 +66,7 @@ function lifetime(node, client) {
   if (mode === "container") return [typeBadge(node), " deleted after its last child is deleted"];
   // The server no longer knows the type of a znode that has been deleted since the revision on display.
   if (!owner) return mode ? "persistent" : ["not tied to a session", muted(" (persistent, container or TTL)")];
-  return [
-    typeBadge(node),
-    " owned by ",
-    sessionLink(owner, "session "),
-    client && muted(` (${namedText(client.client || "unnamed")} at ${client.address || "?"})`),
-  ];
+  return [typeBadge(node), " owned by ", namedSession(owner)];
 }
 
 async function pollWatchers(body, path, visit) {

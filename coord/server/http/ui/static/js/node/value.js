@@ -6,7 +6,7 @@ import { h, keep, patch, replace } from "/page/js/dom.js";
 import { bytes as size, count } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { ChildList } from "/page/js/node/children.js";
-import { StatDetails } from "/page/js/node/details.js";
+import { statList } from "/page/js/node/details.js";
 import { bytesOf, FORMS, look } from "/page/js/values/detect.js";
 import { contentOf } from "/page/js/values/gzip.js";
 import { shown } from "/page/js/values/show.js";
@@ -57,13 +57,12 @@ export class ValueTab {
   async draw(body, node, allowed, visit) {
     if (!body.contains(this.element)) {
       this.list?.visit.end();
-      this.details = new StatDetails(this.aside, visit.begin("details"));
       this.drawn = null;
       for (const element of [this.bar, this.holder]) replace(element);
       replace(body, this.element);
     }
     this.drawChildren(node, allowed, visit);
-    this.details.draw(node);
+    patch(this.aside, statList(node));
     const key = `${node.path} ${node.stat.created_revision} ${node.stat.modified_revision}`;
     if (this.drawn === key) return;
     this.drawn = key;

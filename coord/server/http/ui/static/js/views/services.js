@@ -4,7 +4,7 @@ import { readActions } from "/page/js/actions.js";
 import { app } from "/page/js/app.js";
 import { empty, panel, problemBox, staleBox } from "/page/js/controls.js";
 import { debounced, h, patch, replace, setText } from "/page/js/dom.js";
-import { age, count } from "/page/js/format.js";
+import { age, count, when } from "/page/js/format.js";
 import { ranked } from "/page/js/matching.js";
 import { escaped, join } from "/page/js/paths.js";
 import { Filter } from "/page/js/recipes/filter.js";
@@ -52,7 +52,7 @@ export class ServicesView {
       this.element,
       h("div.page-head.filtered", {}, h("h1", {}, "Services and locks"), this.summary, this.scanned, h("span.grow"), input, this.again),
       this.body,
-      h("p.muted.small", {}, "Recipes, holders and members that you cannot read are left out."),
+      h("p.muted.small", {}, "Rescan to find recipes that were created since the last scan. Recipes, holders and members that you cannot read are left out."),
     );
     /** The paths of the expanded services, and the keys of the expanded queues of waiters. */
     this.expanded = new Set();
@@ -313,7 +313,9 @@ export class ServicesView {
         return content;
       }
       if (problem) return panel(title, problemBox(problem), h("span.muted.small", {}, "could not be loaded"));
-      return this.filter.isEmpty && panel(title, null, h("span.muted.small", {}, isKnown ? "none" : "none so far"));
+      // The feed does not report new recipes, so an absence is known only for the time of the scan.
+      const none = isKnown ? ["none when scanned at ", when(this.scannedMs.get(kind))] : "none so far";
+      return this.filter.isEmpty && panel(title, null, h("span.muted.small", {}, none));
     });
     patch(this.body, stale, panels.some(Boolean) ? panels : empty(isKnown ? "Nothing matches the filter." : "No match so far."));
   }
