@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path, PurePosixPath
 
-from coord.config.bounds import REPLY_ROOM_BYTES
 from coord.model.limits import (
     INPUT_BYTES_MAX,
     MIB,
@@ -48,7 +47,7 @@ def lowered_defaults(limit: int, multi_bytes_max: int) -> dict[str, int]:
         "limits.input_bytes_max": (INPUT_BYTES_MAX, max(limit // 8, 64 * MIB)),
         "limits.output_bytes_max": (
             OUTPUT_BYTES_MAX,
-            max(limit // 8, 64 * MIB, multi_bytes_max + REPLY_ROOM_BYTES),
+            max(limit // 8, 64 * MIB, multi_bytes_max + 32 * MIB),
         ),
         "storage.write_buffer_bytes": (WRITE_BUFFER_BYTES, max(limit // 16, 8 * MIB)),
     }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,9 +29,10 @@ from coord.store.datadir.files import (
 from coord.store.datadir.open import LOG
 from coord.store.datadir.verify_files import verify_environment_in_child
 from coord.store.datadir.verify_snapshot import verify_in_child
-from coord.store.engine.device_reads import read_from_device
+from coord.store.engine.device_reads import Needed, read_from_device
 from coord.store.engine.durability import sync_directory
 from coord.store.engine.lmdb_kv import DATA_FILE, open_reader
+from coord.store.engine.lmdb_structure import offsets_in_use
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
 from coord.store.log.redo_file import REDO_FILE
@@ -146,7 +148,9 @@ class DirectoryDoctor:
         self._on_part(path)
         try:
             verify_environment_in_child(kind, path)
-            _require_readable(path / DATA_FILE, *matching(path, REDO_FILE))
+            _require_readable(path / DATA_FILE, partial(offsets_in_use, path / DATA_FILE))
+            for redo in matching(path, REDO_FILE):
+                _require_readable(redo)
         except CorruptionError as error:
             return Finding(path, str(error))
         except UnreadableError as error:
@@ -232,10 +236,9 @@ class DirectoryDoctor:
         return destination
 
 
-def _require_readable(*files: Path) -> None:
+def _require_readable(file: Path, needed: Needed | None = None) -> None:
     """Raise UnreadableError for a bad sector that the page cache has hidden from a check."""
     try:
-        for file in files:
-            read_from_device(file, pauses=False)
+        read_from_device(file, pauses=False, needed=needed)
     except StorageError as error:
         raise UnreadableError(str(error)) from error

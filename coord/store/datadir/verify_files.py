@@ -21,7 +21,11 @@ from coord.model.errors import CorruptionError, MisuseError
 from coord.store.datadir.check_process import check_in_child, run_as_check
 from coord.store.engine.device_reads import read_from_device
 from coord.store.engine.lmdb_kv import DATA_FILE, damage_of, open_reader
-from coord.store.engine.lmdb_structure import live_structural_problems, structural_problems
+from coord.store.engine.lmdb_structure import (
+    live_structural_problems,
+    offsets_in_use,
+    structural_problems,
+)
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
 from coord.store.log.redo_file import REDO_FILE
@@ -37,6 +41,11 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
     if not live:
         _refuse(file, structural_problems(file))
     env = (open_log_reader if kind == "log" else open_reader)(directory, live=live)
+
+    def in_use(offsets: range) -> list[int]:
+        with env.read():
+            return offsets_in_use(file, offsets)
+
     try:
         with env.read():
             if live:
@@ -45,6 +54,9 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
                 RaftLog(env).check_vote()
             else:
                 check_records(env)
+        if live:
+            # This follows the read transaction, during which the server's writes enlarge the file.
+            read_from_device(file, pauses=True, needed=in_use)
     except Exception as error:
         damage = damage_of(error)
         if damage is None or damage is error:
@@ -52,11 +64,8 @@ def verify_environment(kind: str, directory: Path, *, live: bool = False) -> Non
         raise CorruptionError(f"{file}: {error}") from error
     finally:
         env.close()
-    if live:
-        # This follows the read transaction, during which the server's writes enlarge the file.
-        read_from_device(file, pauses=True)
-        if kind == "log":  # A live reader skips the redo file, but a start needs it.
-            read_from_device(directory / REDO_FILE, pauses=True)
+    if live and kind == "log":  # A live reader skips the redo file, but a start needs it.
+        read_from_device(directory / REDO_FILE, pauses=True)
 
 
 def _refuse(file: Path, problems: list[str]) -> None:

@@ -26,9 +26,9 @@ from coord.model.errors import CorruptionError
 
 _PAGE: Final = struct.Struct("<Q2xHH2x")
 _NODE: Final = struct.Struct("<IHH")
-_META: Final = struct.Struct("<40xI84xQQQ")
-"""The fields read from a meta page: page size, root page of the table that lists the other tables,
-last allocated page, and transaction id."""
+_META: Final = struct.Struct("<40xI36xQ40xQQQ")
+"""The fields read from a meta page: page size, root pages of the free list and of the table that
+lists the other tables, last allocated page, and transaction id."""
 _TABLE: Final = struct.Struct("<40xQ")
 """The root page number in the record that describes a table."""
 _SIGNATURE: Final = struct.pack("<II", 0xBEEFC0DE, 1)
@@ -54,7 +54,7 @@ def check_end(read: Callable[[int, int], bytes], length: int) -> None:
     if not is_lmdb(first):
         return
     page_bytes = _unpack(_META, first, 0)[0]
-    last_page = max(_unpack(_META, meta, 0)[2] for meta in (first, read(page_bytes, _META.size)))
+    last_page = max(_unpack(_META, meta, 0)[3] for meta in (first, read(page_bytes, _META.size)))
     if (last_page + 1) * page_bytes > length:
         # Let short reads mark the end, because a commit may have enlarged the file.
         pages = Pages(read, sys.maxsize)
@@ -73,12 +73,21 @@ class Pages:
         if not is_lmdb(first) or self._page_bytes > _PAGE_BYTES_MAX:
             raise CorruptionError("not an LMDB 0.9 file of a 64-bit little-endian machine")
         metas = map(_META.unpack, (first, self._bytes(self._page_bytes, _META.size)))
-        _, root, _, _ = max(metas, key=lambda meta: meta[3])
+        _, self._free_root, root, _, _ = max(metas, key=lambda meta: meta[4])
         tables = self._walk(root, b"", None, reverse=False, depth=0)
         self._roots = {name: _unpack(_TABLE, record, 0)[0] for name, record in tables}
 
     def tables(self) -> list[str]:
         return [name.decode(errors="replace") for name in self._roots]
+
+    def in_use(self, offsets: range) -> list[int]:
+        """Return the file offsets that do not lie in a free page."""
+        used = {offset // self._page_bytes for offset in offsets}
+        for _, value in self._walk(self._free_root, b"", None, reverse=False, depth=0):
+            # A value of the free list is a count, that many page numbers, and maybe spare room.
+            numbers = memoryview(value).cast("Q")
+            used.difference_update(numbers[1 : 1 + numbers[0]])
+        return [offset for offset in offsets if offset // self._page_bytes in used]
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return next((value for _, value in self.scan(table, key, key + b"\0")), None)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import lmdb.verify
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.store.engine.lmdb_pages import check_end
+from coord.store.engine.lmdb_pages import Pages, check_end
 
 _LIVE_PASSES: Final = 3
 _PAST_THE_END: Final = ("beyond EOF", "unreadable (overflow)")
@@ -46,16 +48,23 @@ def _cut_values(file: Path) -> list[str]:
     """Report a file that ends inside a large value, of which the verifier reads only the first
     page. LMDB would die of SIGBUS on the rest, as it does on a bad sector."""
     with file.open("rb") as opened:
-
-        def read(offset: int, size: int) -> bytes:
-            opened.seek(offset)
-            return opened.read(size)
-
         try:
-            check_end(read, os.fstat(opened.fileno()).st_size)
+            check_end(partial(_read_at, opened), os.fstat(opened.fileno()).st_size)
         except CorruptionError as error:
             return [str(error)]
     return []
+
+
+def offsets_in_use(file: Path, offsets: range) -> list[int]:
+    """Return the offsets in a verified file that are outside its free pages, which LMDB overwrites
+    without reading them. If the file is being written, the caller holds a read transaction."""
+    with file.open("rb") as opened:
+        return Pages(partial(_read_at, opened), sys.maxsize).in_use(offsets)
+
+
+def _read_at(file: BinaryIO, offset: int, size: int) -> bytes:
+    file.seek(offset)
+    return file.read(size)
 
 
 def live_structural_problems(file: Path) -> list[str]:

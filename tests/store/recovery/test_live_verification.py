@@ -125,12 +125,13 @@ def test_a_file_cut_inside_a_large_value_is_corrupt(environment, live):
         verify_environment(*environment, live=live)
 
 
-def fail_direct_reads(monkeypatch, file, number):
-    """Make direct reads of a file fail, while the page cache still answers."""
+def fail_direct_reads(monkeypatch, file, number, at=None):
+    """Make direct reads of a file, or of one offset, fail while the page cache still answers."""
 
     class Failing(io.FileIO):
         def readinto(self, buffer):
-            if self.name == file and fcntl.fcntl(self, fcntl.F_GETFL) & os.O_DIRECT:
+            is_bad = at is None or at - self.tell() in range(len(buffer))
+            if is_bad and self.name == file and fcntl.fcntl(self, fcntl.F_GETFL) & os.O_DIRECT:
                 raise OSError(number, os.strerror(number))
             return super().readinto(buffer)
 
@@ -153,6 +154,28 @@ def test_a_bad_sector_under_the_page_cache_is_found_by_the_scrub_and_by_repair(
     with pytest.raises(UnreadableError, match=r"data\.mdb: cannot be read"):
         DirectoryDoctor(environment[1].parent).examine()
     verify_environment(*environment)  # A restore can still save what the cache holds.
+
+
+@pytest.mark.slow
+def test_a_bad_sector_counts_only_in_a_page_that_is_in_use(environment, monkeypatch):
+    file, marks = environment[1] / "data.mdb", {b"deleted": b"D" * 2**20, b"kept": b"K" * 2**20}
+    with lmdb.open(str(environment[1]), map_size=2**30, max_dbs=32, lib_version=0) as env:
+        table = env.open_db(b"marks")
+        with env.begin(table, write=True) as txn:
+            for key, value in marks.items():
+                txn.put(key, value)
+        with env.begin(table, write=True) as txn:
+            txn.delete(b"deleted")
+    free, used = (file.read_bytes().index(it) + len(it) - 1 for it in marks.values())
+    assert free // 2**20 == used // 2**20 - 1  # The read that fails also covers pages in use.
+
+    fail_direct_reads(monkeypatch, file, errno.EIO, free)
+    verify_environment(*environment, live=True)
+    assert not DirectoryDoctor(environment[1].parent).examine().damaged
+    for at in (0, free + 2 * mmap.PAGESIZE, used):
+        fail_direct_reads(monkeypatch, file, errno.EIO, at)
+        with pytest.raises(StorageError, match="cannot be read"):
+            verify_environment(*environment, live=True)
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
