@@ -104,6 +104,7 @@ ENDPOINTS: Final = (
         answer_type=BYTES,
         notes="This requires an operator or the `backup` grant. The snapshot has every write that"
         " was acknowledged before the request, so a server without a quorum answers 503. With"
-        " `level=stale`, the server sends its own state, which may lack acknowledged writes.",
+        " `level=stale`, the server sends its own state, which may lack acknowledged writes. That"
+        " needs no session, so it also works at `limits.sessions_max`.",
     ),
 )
