@@ -14,6 +14,7 @@ import coord
 from coord.app.local_socket import default_path
 from coord.app.parts import NodeLoop, Parts
 from coord.app.waiting import INSTANCE
+from coord.config.bounds import ticks
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
 from coord.config.values import AUTO_SOCKET
@@ -29,7 +30,6 @@ from coord.model.errors import (
 )
 from coord.model.features import FEATURE_LEVEL
 from coord.model.kerberos import Acceptor, Naming, parse_rules
-from coord.model.limits import TICK_MS
 from coord.model.safe_advice import if_majority_holds_data, rejoin_empty, replace_unreadable
 from coord.model.user_input import decode_text
 from coord.node.gateway.auth.audit import Audit
@@ -255,9 +255,6 @@ def discovery_s(config: Config) -> float:
 
 
 def raft_config(config: Config, store: MemberStore) -> RaftConfig:
-    def ticks(duration_ms: int) -> int:
-        return -(-duration_ms // TICK_MS)
-
     raft = config.raft
     made = RaftConfig(
         NodeId(config.node.id),

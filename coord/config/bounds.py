@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
 from coord.config.options import OPTIONS
-from coord.model.limits import MIB, TICK_MS
-
-REPLY_ROOM_BYTES: Final = 32 * MIB
-"""The room for other traffic that the default output limit leaves beside the largest reply."""
-
-_Derived = dict[str, tuple[int, str]]
-"""Maps a setting to a value, and to the setting from which that value is derived."""
+from coord.config.parsers import OutOfRangeError
+from coord.model.limits import TICK_MS
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +20,10 @@ class _Bound:
     rule: str = "must not exceed"
     factor: int = 1
     gap: int = 0
-    lowered: Callable[[int], int] = lambda high: high
-    """The preferred default of ``low`` if its usual one is too high."""
-    raised: Callable[[int], int] = lambda low: low
-    """The preferred default of ``high`` if its usual one is too low."""
+    up: int = 1
+    """The preferred ratio of ``high`` to ``low`` if ``high`` is raised."""
+    down: int = 1
+    """The preferred ratio if ``low`` is lowered."""
 
     def is_broken(self, values: Mapping[str, int]) -> bool:
         return values[self.low] * self.factor + self.gap > values[self.high]
@@ -40,69 +33,48 @@ _THIRD: Final = "must be at most a third of"
 _BELOW: Final = "must be below"
 _SHORTEST: Final = "raft.election_timeout_ms_min"
 _LONGEST: Final = "raft.election_timeout_ms_max"
+_STUCK: Final = "raft.stuck_commit_ms"
 _BOUNDS: Final = (
-    _Bound("raft.heartbeat_ms", _SHORTEST, _THIRD, 3, 0, lambda it: it // 4, lambda it: it * 4),
-    _Bound(_SHORTEST, _LONGEST, _BELOW, 1, 1, lambda it: it // 2, lambda it: it * 2),
+    _Bound("raft.heartbeat_ms", _SHORTEST, _THIRD, factor=3, up=4, down=4),
+    _Bound(_SHORTEST, _LONGEST, _BELOW, gap=1, up=2, down=2),
     # The election timeout is lowered as little as possible, because a short one causes elections.
-    _Bound(
-        _LONGEST, "raft.stuck_commit_ms", _BELOW, 1, 1, lambda it: it - TICK_MS, lambda it: it * 2
-    ),
+    _Bound(_LONGEST, _STUCK, _BELOW, gap=1, up=2),
     _Bound(_LONGEST, "sessions.timeout_ms_min"),
     _Bound("sessions.timeout_ms_min", "sessions.timeout_ms_max"),
     _Bound("limits.connections_per_address_max", "limits.connections_max"),
     # Data can take twice its size in half-full LMDB pages.
-    _Bound(
-        "storage.quota_bytes",
-        "storage.map_bytes",
-        _THIRD,
-        factor=3,
-        lowered=lambda it: it // 3 // MIB * MIB,
-        raised=lambda it: it * 3,
-    ),
+    _Bound("storage.quota_bytes", "storage.map_bytes", _THIRD, factor=3, up=3, down=3),
 )
 """Invariant: a setting appears as ``high`` before it appears as ``low``."""
 
 
-def followed_defaults(values: Mapping[str, Any], given: Collection[str]) -> _Derived:
+def followed_defaults(
+    values: Mapping[str, Any], given: Collection[str]
+) -> dict[str, tuple[int, str]]:
     """Move the defaults that contradict the ``given`` settings, directly or through other defaults.
 
-    A default stays if the value that it would get is outside its range.
+    Returns each moved setting's value, which is within its range, and the setting that it follows.
     """
-    floors, ceilings = _room(values, given)
-    current = dict(values)
-    moved: _Derived = {}
+    current, causes = dict(values), {}
 
-    def move(key: str, value: int, cause: str) -> None:
-        with suppress(ValueError):
-            current[key] = OPTIONS[key].parse(value)
-            moved[key] = (value, cause)
+    def move(bound: _Bound, key: str, value: int) -> None:
+        if key not in given and bound.is_broken(current):
+            causes[key] = bound.low if key == bound.high else bound.high
+            try:
+                current[key] = OPTIONS[key].parse(value)
+            except OutOfRangeError as error:
+                current[key] = error.nearest
 
     for it in _BOUNDS:
-        if it.high not in given and it.is_broken(current):
-            move(it.high, *min((it.raised(current[it.low]), it.low), ceilings[it.high]))
+        move(it, it.high, current[it.low] * it.up)
     for it in reversed(_BOUNDS):
-        if it.low not in given and it.is_broken(current):
-            move(it.low, *max((it.lowered(current[it.high]), it.high), floors[it.low]))
-    # A lower output limit is allowed, because an application may use large multis only to write.
-    multi, output = "limits.multi_bytes_max", "limits.output_bytes_max"
-    if output not in given and values[output] < values[multi] + REPLY_ROOM_BYTES:
-        move(output, values[multi] + REPLY_ROOM_BYTES, multi)
-    return moved
-
-
-def _room(values: Mapping[str, Any], given: Collection[str]) -> tuple[_Derived, _Derived]:
-    """The lowest and the highest value that the ``given`` settings leave for each setting."""
-    floors = {key: (values[key] if key in given else 0, key) for key in values}
-    ceilings = {key: (values[key] if key in given else sys.maxsize, key) for key in values}
+        move(it, it.low, min(current[it.high] // it.down, current[it.high] - it.gap))
+    # Two given settings may leave no room for the preferred ratios. Take back the raises that are
+    # no longer needed, and raise again what was lowered too far.
     for it in _BOUNDS:
-        if it.high not in given:
-            low, cause = floors[it.low]
-            floors[it.high] = max(floors[it.high], (low * it.factor + it.gap, cause))
-    for it in reversed(_BOUNDS):
-        if it.low not in given:
-            high, cause = ceilings[it.high]
-            ceilings[it.low] = min(ceilings[it.low], ((high - it.gap) // it.factor, cause))
-    return floors, ceilings
+        current[it.high] = min(current[it.high], max(values[it.high], current[it.low] * it.up))
+        move(it, it.high, current[it.low] * it.factor + it.gap)
+    return {key: (current[key], it) for key, it in causes.items() if current[key] != values[key]}
 
 
 def broken_bounds(values: Mapping[str, Any], origins: Mapping[str, str]) -> list[str]:
@@ -111,4 +83,15 @@ def broken_bounds(values: Mapping[str, Any], origins: Mapping[str, str]) -> list
     def named(key: str) -> str:
         return f"{key} ({OPTIONS[key].show(values[key])}, {origins[key]})"
 
-    return [f"{named(it.low)} {it.rule} {named(it.high)}" for it in _BOUNDS if it.is_broken(values)]
+    found = [f"{named(b.low)} {b.rule} {named(b.high)}" for b in _BOUNDS if b.is_broken(values)]
+    if not found and ticks(values[_SHORTEST]) >= ticks(values[_STUCK]):
+        found.append(
+            f"{named(_SHORTEST)} {_BELOW} {named(_STUCK)} after both are rounded up to a multiple"
+            f" of {TICK_MS} ms"
+        )
+    return found
+
+
+def ticks(duration_ms: int) -> int:
+    """A duration as Raft counts it."""
+    return -(-duration_ms // TICK_MS)

@@ -20,6 +20,8 @@ from coord.model.user_input import decode_text
 from coord.tls.files import TlsFiles
 
 DEFAULT: Final = "default"
+FOLLOWS: Final = f"{DEFAULT} that follows"
+"""Starts the origin of a default that another setting has moved."""
 _TABLES: Final = frozenset({"cluster.initial", "peers.dial"})
 """Keys whose value may itself be a table in the file."""
 _CLIENT_VARIABLES: Final = frozenset({"COORD_AUTH_FILE"})
@@ -78,7 +80,7 @@ def load(
     if not problems:
         given = {key for key, origin in origins.items() if origin != DEFAULT}
         for key, (value, cause) in followed_defaults(values, given).items():
-            values[key], origins[key] = value, f"{DEFAULT} that follows {cause}"
+            values[key], origins[key] = value, f"{FOLLOWS} {cause}"
         problems += broken_bounds(values, origins) + _broken_relations(values)
     if not problems and listens:
         # Requiring client certificates without TLS is an error. But a user who gives

@@ -526,7 +526,7 @@ _ALL: Final = (
         "Maximum size of the znodes that one transaction changes or one multiRead returns.",
         parsers.show_bytes,
         must_be_equal=True,
-        advice="If you set limits.output_bytes_max, keep it above this.",
+        advice="Keep limits.output_bytes_max above it.",
     ),
     Option(
         "limits.watch_bytes_max",

@@ -310,7 +310,11 @@ def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
         ),
         (
             {"raft__heartbeat_ms": 200, "raft__election_timeout_ms_max": 500},
-            ("raft.heartbeat_ms", "default that follows raft.election_timeout_ms_max"),
+            ("raft.election_timeout_ms_max", "default that follows raft.heartbeat_ms"),
+        ),
+        (
+            {"raft__election_timeout_ms_min": 690, "raft__stuck_commit_ms": 700},
+            ("raft.election_timeout_ms_min", "raft.stuck_commit_ms", "multiple of 20 ms"),
         ),
         (
             {"raft__election_timeout_ms_min": 800, "raft__election_timeout_ms_max": 800},
@@ -489,11 +493,20 @@ def test_the_client_variable_coord_tls_causes_a_warning_if_the_server_has_no_tls
         ({"limits.connections_max": 2_000}, {"limits.connections_per_address_max": 2_000}),
         ({"limits.connections_max": 20_000}, {}),
         ({"limits.connections_per_address_max": 20_000}, {"limits.connections_max": 20_000}),
-        ({"limits.multi_bytes_max": "512MiB"}, {"limits.output_bytes_max": 544 << 20}),
+        ({"limits.multi_bytes_max": "512MiB"}, {}),
         ({"storage.map_bytes": "3GiB"}, {"storage.quota_bytes": 1 << 30}),
         ({"storage.quota_bytes": "32GiB"}, {"storage.map_bytes": 96 << 30}),
         ({"sessions.timeout_ms_min": "90s"}, {"sessions.timeout_ms_max": 90_000}),
-        ({"raft.stuck_commit_ms": 700}, {"raft.election_timeout_ms_max": 680}),
+        ({"storage.quota_bytes": "341GiB"}, {"storage.map_bytes": 1_023 << 30}),
+        (
+            {"raft.election_timeout_ms_min": 700, "raft.stuck_commit_ms": 702},
+            {"raft.election_timeout_ms_max": 701},
+        ),
+        (
+            {"raft.heartbeat_ms": 250, "sessions.timeout_ms_min": 1_000},
+            {"raft.election_timeout_ms_min": 750, "raft.election_timeout_ms_max": 1_000},
+        ),
+        ({"raft.stuck_commit_ms": 700}, {"raft.election_timeout_ms_max": 699}),
         (
             {"raft.heartbeat_ms": 200},
             {

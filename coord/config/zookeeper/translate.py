@@ -388,7 +388,7 @@ class _Translator:
                 self._carry(source, key, given)
             elif bounded == ticks * tick_ms:
                 self._carry(f"{source} ({ticks} times tickTime)", key, bounded)
-            else:  # ZooKeeper's default contradicts the other limit, and follows it.
+            else:  # Current ZooKeeper refuses this file. Let the default follow the other limit.
                 self._carry(source, key, bounded)
 
     def _schemes(self) -> None:

@@ -34,6 +34,13 @@ def refused(cluster: Cluster, *more: str, node: int = 1) -> tuple[int, str]:
     return cluster[node].wait_exit(), cluster[node].log()
 
 
+def test_a_default_that_follows_another_setting_is_logged(single: Cluster) -> None:
+    single[1].start(single.initial, "--set", "storage.map_bytes=3GiB")
+    single[1].wait_ready()
+
+    assert "storage.quota_bytes is 1GiB" in single[1].log()
+
+
 def test_client_port_in_use_exits_with_69_and_names_the_process(single: Cluster) -> None:
     host, port = single[1].client.split(":")
     with socket.create_server((host, int(port))):
