@@ -24,6 +24,9 @@ EXCESS_MS: Final = 5_000
 """A time that exceeds another by more than this counts as much longer, whatever their ratio."""
 DISTANCE_MS_MAX: Final = 500
 """The longest round trip that distance alone can explain."""
+SILENT_MS: Final = 1_000
+"""A voter that leaves a ping unanswered for this long cannot help to commit. A frozen process keeps
+its connections open, so only its silence reveals it."""
 NEVER_MS: Final = 1 << 40
 """Stands for an infinite time, as on a link that is down or has not carried a large ping."""
 LARGE_BYTES: Final = 16 * 1024
@@ -150,18 +153,25 @@ class Survey:
 
     def commits_without_leader(self, stalled_ms: int, linked: Container[int]) -> bool:
         """Whether a majority of the voters can commit without ``leader``, whose disk has stalled
-        for ``stalled_ms``. That server may have any role, and is connected to those in ``linked``.
+        for ``stalled_ms``. That server may have any role. The voters in ``linked`` are connected to
+        it and answer its pings.
 
         A voter can commit if its log syncs much faster than that, and if it is not down. One that
         has not reported counts as working, because it may be beyond a partition. It counts as down
-        only if the voters that do report cannot reach it either.
+        only if it does not answer the voters that do report either.
         """
         others = self._followers()
         witnesses = [self.speeds[it] for it in others if it in self.speeds and it in linked]
+        reached = {
+            peer
+            for told in witnesses
+            for peer, link in told.links.items()
+            if link.round_trip_ms < SILENT_MS
+        }
         working = [
             it
             for it in others
-            if it in linked or not witnesses or any(it in told.links for told in witnesses)
+            if it in linked or not witnesses or it in reached
             if stalled_ms > limit_ms(self._sync_ms(it))
         ]
         return len(working) > len(self.voters) // 2

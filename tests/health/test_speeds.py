@@ -79,6 +79,17 @@ def test_the_other_voters_can_commit_if_a_majority_is_not_known_to_stall(
     assert found.commits_without_leader(2_000, linked) == can_commit
 
 
+@pytest.mark.parametrize(
+    ("waited_ms", "linked", "can_commit"),
+    [(900, (2, 3), True), (1_100, (2, 3), False), (1_100, (2, 3, 4), True)],
+    ids=["briefly silent", "both frozen", "one still answers this server"],
+)
+def test_voters_that_answer_no_pings_for_a_second_cannot_commit(waited_ms, linked, can_commit):
+    """In their last reports, servers 4 and 5 still reach each other."""
+    silent = {(asker, it): LinkSpeed(waited_ms, 0) for asker in (1, 2, 3) for it in (4, 5)}
+    assert survey(5, links=silent).commits_without_leader(2_000, linked) == can_commit
+
+
 def test_the_evidence_against_a_slow_leader_contains_the_measurements():
     found = survey(links=of(1, clogged(TWO_MBIT)), syncs={1: 7}).rival(1_500, 0, ())
 

@@ -70,6 +70,11 @@ class Scene:
         self.servers.remove(server)
         self.trio.kill(server)
 
+    def freeze(self, server):
+        """Silence a server, but leave its links up."""
+        self.servers.remove(server)
+        server.drops = (object,)
+
 
 def pause(servers):
     for server in servers:
@@ -198,6 +203,35 @@ def test_a_leader_with_a_stuck_disk_stays_while_another_voter_is_down():
     scene.pass_undisturbed(8_000)
     scene.leader.resume_disk()
     scene.pass_undisturbed(1_000)
+    assert is_written()
+
+
+@pytest.mark.parametrize("frozen_ms", [0, 5_000, 20_000])
+def test_servers_with_stuck_disks_stay_while_a_voter_is_frozen(frozen_ms):
+    """The observer sends no regular pings, so it must notice the silence by its inquiries."""
+    scene = Scene(has_observer=True)
+    paused = [scene.leader, scene.servers[3]]
+    scene.freeze(scene.followers[0])
+    scene.pass_ms(frozen_ms)
+    pause(paused)
+    is_written = scene.write()
+    scene.pass_undisturbed(8_000)
+    resume(paused)
+    scene.pass_undisturbed(1_000)
+    assert is_written()
+
+
+def test_a_leader_with_a_stuck_disk_gives_way_once_a_frozen_voter_answers_again():
+    scene = Scene()
+    scene.freeze(scene.followers[0])
+    scene.leader.pause_disk()
+    is_written = scene.write(scene.followers[1])
+    scene.pass_undisturbed(5_000)
+
+    scene.followers[0].drops = ()
+    scene.pass_ms(3_500)
+
+    assert scene.disconnected() == [scene.leader]
     assert is_written()
 
 
