@@ -327,6 +327,7 @@ def settings_of(config: Config, store: MemberStore) -> NodeSettings:
         ephemerals_per_session_max=config.limits.ephemerals_per_session_max,
         watches_per_connection_max=config.limits.watches_per_connection_max,
         watch_bytes_max=config.limits.watch_bytes_max,
+        input_bytes_max=config.limits.input_bytes_max,
     )
 
 

@@ -540,7 +540,8 @@ _ALL: Final = (
         "limits.input_bytes_max",
         _size(64 * MIB, 1024 * GIB),
         limits.INPUT_BYTES_MAX,
-        "Maximum memory for partly received requests. Above it, slow senders are disconnected.",
+        "Maximum memory for partly received requests. Above it, slow senders are disconnected."
+        " Queued writes can take as much again, and then their senders wait.",
         parsers.show_bytes,
         must_be_equal=True,
     ),

@@ -126,7 +126,8 @@ WATCH_BYTES_MAX: Final = 4 * 1024 * MIB
 """The default limit on the estimated memory of a server's watches. It has room for
 ``WATCHES_PER_CONNECTION_MAX`` watches with short paths."""
 INPUT_BYTES_MAX: Final = 512 * MIB
-"""The default limit on a server's partly received native and ZooKeeper requests."""
+"""The default limit on a server's partly received native and ZooKeeper requests. It applies
+separately to the requests that wait for the write window."""
 OUTPUT_BYTES_MAX: Final = 256 * MIB
 """The default limit on a server's unsent native and ZooKeeper replies and events."""
 PAGE_CHILDREN_MAX: Final = 10_000

@@ -33,7 +33,7 @@ from coord.model.operations import ADMIN, OPERATIONS, Effect, with_effect
 from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.gateway.auth.confined import screened
 from coord.node.gateway.base import read_only
-from coord.node.gateway.base.connection import Connection, Pause, Phase, Waiting
+from coord.node.gateway.base.connection import Connection, Pause, Phase, Waiting, bytes_of
 from coord.node.gateway.output.jobs import describe
 from coord.node.gateway.pipelining import Pipelining
 from coord.node.gateway.reads.confined_reads import ConfinedReads
@@ -62,6 +62,7 @@ REQUESTS_AT_ONCE: Final = 16
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _STALE: Final = int(ReadLevel.STALE)
 _OUTPUT_WAITS: Final = int(Pause.CONGESTED) | int(Pause.EVENTS)
+_WINDOW: Final = int(Pause.WINDOW)
 _WITHOUT_SESSION: Final = frozenset({rq.Auth, rq.WhoAmI, rq.Admin})
 
 Handler = Callable[[Connection, int, Any], None]
@@ -235,7 +236,11 @@ class Dispatcher:
                 round_id = self._rounds.join_reader(conn)
             elif entry := self.pending.awaited_by(request):
                 self.pending.add_reader(conn, entry)
-        conn.wait(Waiting(xid, request, seq, acked, round_id, entry))
+        if conn.pause_reasons & _WINDOW:
+            conn.wait(Waiting(xid, request, seq, acked, round_id, entry, bytes_of(request)))
+            self._window.recount(conn)
+        else:
+            conn.wait(Waiting(xid, request, seq, acked, round_id, entry))
         if not conn.in_flight or (conn.is_pipelined and type(request) in WRITES):
             self._serve_due(conn)
 
@@ -262,7 +267,7 @@ class Dispatcher:
         """Propose waiting writes while the ``Window``, which limits writes in flight, has room."""
         while (conn := self._window.next_in_queue()) is not None:
             if conn.is_served:
-                xid, command, _, _, _, _ = conn.take_first()
+                xid, command, _, _, _, _, _ = conn.take_first()
                 self._writer.propose(conn, xid, command, True)
                 self.serve(conn)
 
@@ -323,7 +328,7 @@ class Dispatcher:
         if conn.waiting_writes and not self._is_first_ready(conn):
             self.pipelining.overtake(conn)
             return burst
-        xid, request, seq, acked, _, _ = conn.take_first()
+        xid, request, seq, acked, _, _, _ = conn.take_first()
         if kind in READS or (kind is rq.Sync and not conn.needs_login):
             return self._read(conn, xid, request, burst)
         if kind in WRITES:

@@ -76,7 +76,7 @@ class Gateway:
         self.reads = reads = ShortReads(context)
         listings = Listings()
         self.streams = streams = Streams(context, listings)
-        self.window = window = Window(spaces)
+        self.window = window = Window(spaces, context.settings.input_bytes_max)
         self.writer = writer = Writer(context, window)
         self.liveness = liveness = Liveness(context, spaces)
         self.attachments = attachments = Attachments(context, liveness, writer, random_bytes)

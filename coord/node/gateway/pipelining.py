@@ -127,12 +127,16 @@ class Pipelining:
         if not conn.waiting_writes or not conn.is_pipelined or first is conn.kept_in_place:
             return False
         kept = min(len(conn.in_flight), KEPT_PLACES)
-        has_room = len(self.commands) + kept < WRITES_MAX and self._window.has_room
+        has_room = len(self.commands) + kept < WRITES_MAX and (
+            self._window.has_room
+            or (conn.next_seq != conn.not_exempt_seq and self._window.may_exempt(conn))
+        )
         return has_room and conn.phase is Phase.ATTACHED and type(first.request) in _READS
 
     def overtake(self, conn: Connection) -> None:
-        """Submit the first queued write if only reads precede it, and they fit the remaining
-        budget. Otherwise it stays queued, and ``may_overtake`` becomes false."""
+        """Submit the first queued write if only reads precede it, they fit the remaining budget,
+        and the write window admits it. Otherwise it stays queued, and ``may_overtake`` becomes
+        false."""
         count, cost = _leading_reads(conn), -PLACE_BYTES
         write, seq = conn.waiting[count], conn.next_seq
         # A resent write can be answered from its stored result, which must follow the reads.
@@ -151,6 +155,12 @@ class Pipelining:
         if conn.next_seq == seq:
             # The write was not proposed: it was queued again, or a refusal was queued in its place.
             # Put the reads back before it.
+            if self._window.withdraw(conn):
+                # The write is not exempt from the full window. It must not wait in the window's
+                # queue, which takes a connection's first request for its write. Restore the
+                # original request, which can still overtake the reads when there is room.
+                conn.replace_first(write)
+                conn.mark_not_exempt()
             conn.count_overtaken(-count)
             for read in reversed(reads):
                 conn.wait_first(read)

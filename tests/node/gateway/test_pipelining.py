@@ -299,13 +299,45 @@ def test_a_quiet_client_still_pipelines_beside_busy_ones(busy, size):
         commit(peer, xids)
 
 
-@pytest.mark.parametrize(("size", "between"), [(0, [count("/")]), (900_000, [])])
-def test_later_writes_wait_for_a_full_write_window_or_a_count_of_descendants(size, between):
+def test_later_writes_wait_for_a_count_of_descendants():
     peer = zoo(Single())
-    requests = put("/", bytes(size)), get("/"), *between, *[put("/", b"")] * 50
+    requests = put("/", b"first"), get("/"), count("/"), *[put("/", b"")] * 50
     xids, proposed = send_uncommitted(peer, *requests)
     assert proposed == 1
-    assert len(data(commit(peer, xids)[1])) == size
+    assert data(commit(peer, xids)[1]) == b"first"
+
+
+@pytest.mark.parametrize(
+    ("sizes", "expected"),
+    [([1, 2, 3], range(3, 4)), (range(1, 50), range(4, 20)), ([1, 2, 20_000, 3], range(2, 3))],
+    ids=["few small writes", "many small writes", "a larger write"],
+)
+def test_only_writes_that_are_exempt_from_a_full_window_overtake_reads(single, sizes, expected):
+    """The others stay behind the reads, each of which sees exactly the write before it."""
+    peer, neighbour = zoo(single), zoo(single)
+    filling, _ = send_uncommitted(neighbour, put("/b", bytes(300_000)))
+    requests = [it for size in sizes for it in (put("/a", bytes(size)), get("/a"))]
+
+    xids, proposed = send_uncommitted(peer, *requests)
+
+    assert proposed in expected
+    assert [len(data(it)) for it in commit(peer, xids)[1::2]] == list(sizes)
+    assert neighbour.reply(filling[0]).err == 0
+
+
+def test_a_write_that_found_the_window_full_overtakes_a_read_once_there_is_room(single):
+    peer, neighbour = zoo(single), zoo(single)
+    send_uncommitted(neighbour, put("/b", bytes(300_000)))
+    xids, proposed = send_uncommitted(peer, put("/a", b"1"), get("/a"), put("/a", bytes(20_000)))
+    assert proposed == 1
+
+    single.node.gateway.lost(neighbour.conn)
+    later, proposed = send_uncommitted(peer, put("/a", b"3"))
+
+    assert proposed == 2
+    replies = commit(peer, xids + later)
+    assert data(replies[1]) == b"1"
+    assert data(peer.ok(get("/a"))) == b"3"
 
 
 def lines_run(call):

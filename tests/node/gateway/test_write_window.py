@@ -91,20 +91,52 @@ def test_paths_and_acls_count_towards_the_size_of_a_write(heavy):
 
 
 def test_queued_connections_are_admitted_in_the_order_of_their_arrival(single):
-    """The sizes of the writes do not matter. Sockets that were paused meanwhile are resumed."""
+    """The sizes of the writes do not matter."""
     peers = open_sessions(single, 40)[::-1]
     fill_window(single)
     sent = [
         peer.send(put("/a", bytes(300_000 if n % 3 else 20_000))) for n, peer in enumerate(peers)
     ]
     assert single.node.gateway.window.writes_in_flight == 1
-    assert (peers[0].link.is_paused, peers[-1].link.is_paused) == (False, True)
 
     single.run()
 
     revisions = [revision_of(peer, xid) for peer, (xid,) in zip(peers, sent, strict=True)]
     assert revisions == sorted(revisions)
-    assert not any(peer.link.is_paused for peer in peers)
+
+
+@pytest.mark.parametrize("count", [1, 4], ids=["one write each", "pipelines"])
+def test_sockets_are_read_until_the_queued_requests_exceed_the_limit_on_input(count):
+    """A ping adds nothing to the queue. All of the limit is free again once the queue is empty."""
+    single = Single(input_bytes_max=(30 * count + 1) * 20_000)
+    single.client().call(create("/a"))
+    peers = open_sessions(single, 40)
+
+    for _ in range(2):
+        fill_window(single)
+        sent = [peer.send(*[MEDIUM] * count) for peer in peers]
+        peers[0].send(rq.Ping())
+        assert [peer.link.is_paused for peer in peers] == [False] * 30 + [True] * 10
+
+        single.run()
+        assert all(revision_of(peer, xids[-1]) for peer, xids in zip(peers, sent, strict=True))
+        assert not any(peer.link.is_paused for peer in peers)
+
+
+def test_a_flood_of_large_writes_stops_far_below_the_limit_and_other_clients_are_still_read(single):
+    """Connections that have ended no longer count."""
+    modest, later, *floods = open_sessions(single, 22)
+    fill_window(single)
+
+    for peer in floods:
+        peer.send(*[put("/a", MEGABYTE)] * 3)
+    modest.send(MEDIUM)
+
+    assert [it.link.is_paused for it in (floods[0], floods[-1], modest)] == [False, True, False]
+    for peer in floods:
+        single.node.gateway.lost(peer.conn)
+    later.send(put("/a", MEGABYTE))
+    assert not later.link.is_paused
 
 
 @pytest.mark.slow

@@ -227,11 +227,12 @@ def test_zookeeper_writes_wait_at_the_servers_limit_on_writes_in_flight(
 
 @pytest.mark.uncompiled
 def test_sessions_do_not_expire_while_their_writes_wait_for_the_window(
-    single: Single, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The first connections in the queue get replies to their pings. The sockets of the others are
-    paused.
+    """The first connections in the queue get replies to their pings. The others exceed the limit on
+    input, so their sockets are paused.
     """
+    single = Single(input_bytes_max=1_000)
     monkeypatch.setattr("coord.node.gateway.writes.window.NODE_WRITES_IN_FLIGHT_MAX", 0)
     peers = [zoo(single) for _ in range(50)]
     xids = [peer.send(create(f"/{number}"))[0] for number, peer in enumerate(peers)]

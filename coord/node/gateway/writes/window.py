@@ -6,6 +6,10 @@ OPERATION_BYTES per operation. While the window is full, connections wait in one
 are exempt from the window if their connection has few writes in flight. Handshakes and
 session closes are exempt too, because the connection limit already bounds their number.
 
+The server keeps reading the sockets of queued connections, so that it answers their pings even if
+the disks pause. It stops reading a connection that adds to the queue while the queued requests
+exceed ``limits.input_bytes_max``.
+
 There are also *hard limits* on the number and bytes of writes in flight, far above the window. When
 one is reached, a native client gets an error and retries. ZooKeeper's protocol has no such error,
 so ZooKeeper connections wait in the window's queue instead.
@@ -19,6 +23,7 @@ from coord.model.errors import CoordError, NoSpaceError, OverloadedError
 from coord.model.limits import (
     COMMAND_BYTES_MAX,
     KIB,
+    MIB,
     NODE_BYTES_IN_FLIGHT_MAX,
     NODE_WRITES_IN_FLIGHT_MAX,
     RESULT_BYTES_KEPT_MAX,
@@ -42,9 +47,10 @@ LOST_IN_FLIGHT_MAX: Final = 16
 """LOST_BYTES_MAX and LOST_IN_FLIGHT_MAX limit the exempt writes of a closed connection. Such a
 connection cannot wait for the window, so its limits are higher than usual. This helps the server to
 propose the client's last writes and then its session close, which releases the session's locks."""
-READ_IN_QUEUE_MAX: Final = 16
-"""The server stops reading a connection's socket if the connection joins the queue behind at least
-this many others. Reading from all queued connections could take too much memory."""
+FLOOD_BYTES_MAX: Final = 32 * MIB
+"""The limit on the queue's bytes that applies to a connection with more than WINDOW_BYTES queued.
+A flood of large writes would otherwise take all the memory that is allowed for input, and the
+server would stop reading the other clients."""
 _DELETE: Final = "delete znodes (`coord du` shows the largest)"
 
 
@@ -55,7 +61,7 @@ class Window:
     first request is a write.
     """
 
-    def __init__(self, spaces: SpaceTracker) -> None:
+    def __init__(self, spaces: SpaceTracker, input_bytes_max: int) -> None:
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
@@ -63,7 +69,11 @@ class Window:
         enough, because the disk space held in reserve far exceeds one tick's writes."""
         self._spaces = spaces
         self._used = 0
-        self._queue: dict[Connection, None] = {}
+        self._input_bytes_max = input_bytes_max
+        self._queue: dict[Connection, int] = {}
+        """The queued connections, oldest first, each with the bytes of its queued requests."""
+        self._queued_bytes = 0
+        """Invariant: this is the sum of the values of ``_queue``."""
 
     def check_space(self) -> None:
         self.has_space = self._spaces.accepts_writes()
@@ -140,21 +150,43 @@ class Window:
     def wait(self, conn: Connection) -> None:
         assert conn not in self._queue, "a queued connection is paused and starts no write"
         conn.pause(Pause.WINDOW)
-        if len(self._queue) >= READ_IN_QUEUE_MAX:
-            conn.stop_reading()
-        self._queue[conn] = None
+        self._queue[conn] = 0
+        self.recount(conn)
+
+    def recount(self, conn: Connection) -> None:
+        """Count the requests that a connection has added to the queue, and stop reading its socket
+        if the queue is then too large. Input that adds nothing, such as a ping, never stops it."""
+        size = conn.window_bytes
+        counted = self._queue.get(conn, size)
+        if size > counted:
+            self._queue[conn] = size
+            self._queued_bytes += size - counted
+            limit = FLOOD_BYTES_MAX if size > WINDOW_BYTES else self._input_bytes_max
+            if self._queued_bytes > limit:
+                conn.stop_reading()
+
+    def withdraw(self, conn: Connection) -> bool:
+        """Take a connection out of the queue, and return whether it was there."""
+        if conn not in self._queue:
+            return False
+        self._queued_bytes -= self._queue.pop(conn)
+        conn.unpause(Pause.WINDOW)
+        return True
 
     @property
     def has_room(self) -> bool:
         """Whether the window and the hard limits leave room for a write, whatever its size."""
         return self._used < WINDOW_BYTES and not self._overload()
 
+    def may_exempt(self, conn: Connection) -> bool:
+        """Whether a small write of an open connection could bypass a full window now."""
+        return len(conn.in_flight) < EXEMPT_IN_FLIGHT_MAX and not self._overload()
+
     def next_in_queue(self) -> Connection | None:
         if not self._queue or not self.has_room:
             return None
         conn = next(iter(self._queue))
-        del self._queue[conn]
-        conn.unpause(Pause.WINDOW)
+        self.withdraw(conn)
         return conn
 
     def forget(self, conn: Connection) -> None:
@@ -162,4 +194,4 @@ class Window:
         for _, _, command, cost in conn.in_flight:
             self.leave(len(command), cost)
         conn.abandon_writes()
-        self._queue.pop(conn, None)
+        self._queued_bytes -= self._queue.pop(conn, 0)
