@@ -1,7 +1,7 @@
 #!/bin/sh
 # A leader that takes a lock over HTTP and fences its writes. It exits when its session is in doubt,
 # so run it under a supervisor that restarts it. Needs curl and jq. Test it with:
-#   jepsen-lite run --app-work job --require-fencing --app 'sh http_leader.sh'
+#   jepsen-lite run --app 'sh http_leader.sh'
 
 report() {
     echo "$JEPSEN_LITE_COPY $1 job $token" >> "${JEPSEN_LITE_REPORTS:-/dev/null}"

@@ -7,6 +7,7 @@ import contextlib
 import math
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -154,17 +155,22 @@ def add_run(parser: argparse.ArgumentParser) -> None:
         help="test copies of this shell command instead of a workload; it must connect to"
         " $COORD_HOSTS or $COORD_HTTP_HOSTS and report its work, as with"
         " coord_client.ExclusiveWork")  # fmt: skip
-    add("--app-work", action="append", type=_name, default=[], metavar="NAME",
-        help="name of work that must go on for the whole run; repeatable. Faults and the test of"
-        " fencing aim at the first name, and other work may end at any time")  # fmt: skip
+    add_app_work(add, "name or pattern, such as 'item-*', of work that must go on for the whole"
+        " run; repeatable, and needed if the program reports several names. The faults aim at the"
+        " first. Other work is checked only for overlaps and stale writes")  # fmt: skip
     add("--copies", type=lambda text: count(text, 2, COPIES_MAX), default=USUAL.copies,
         metavar="N", help="number of copies (default: %(default)s)")  # fmt: skip
     add("--app-timeout", dest="app_timeout_s", type=_duration, default=USUAL.app_timeout_s,
         metavar="S", help="seconds that a copy may take to start, take over or write; use three"
         " times its session timeout or its period (default: %(default)g)")  # fmt: skip
     add("--require-fencing", action="store_true",
-        help="make the verdict unknown unless a stale write was tried and refused")  # fmt: skip
+        help="make the verdict unknown unless a stale write was tried and refused, even if the"
+        " program reports no token")  # fmt: skip
     _add_common(parser)
+
+
+def add_app_work(add: Callable[..., object], text: str) -> None:
+    add("--app-work", action="append", type=_name, default=[], metavar="NAME", help=text)
 
 
 def add_matrix(parser: argparse.ArgumentParser) -> None:

@@ -12,13 +12,13 @@ from typing import Any, Final
 
 from jepsen_lite import arguments, history_file, initial_value
 from jepsen_lite.checkers import CHECKERS, MODELS, names_for, run_checkers, validate
-from jepsen_lite.checkers.exclusive import conclusion
+from jepsen_lite.checkers.exclusive import RECORDED_WORK, conclusion
 from jepsen_lite.conversion import READERS
 from jepsen_lite.explanation import Explanation, explain
 from jepsen_lite.history import History, Json, Outcome
 from jepsen_lite.history_file import HistoryError
 from jepsen_lite.models import REGISTERS
-from jepsen_lite.terminal import escaped, warn
+from jepsen_lite.terminal import command_line, escaped, warn
 from jepsen_lite.verdict import Judgement, Verdict, merged
 
 USAGE: Final = 2
@@ -45,6 +45,8 @@ def add_parser(commands: Any) -> None:
         " (default: taken from the file, or unwritten)")  # fmt: skip
     add("--min-ok", type=arguments.count, default=1, metavar="N",
         help="report unknown if fewer than N operations succeeded (default: 1)")  # fmt: skip
+    arguments.add_app_work(add, "name or pattern of a program's work that must go on, as for `run`;"
+        " repeatable (default: taken from the file)")  # fmt: skip
     arguments.add_search_limit(check, None)
     add("--json", action="store_true", help="print the result as JSON")
     check.set_defaults(handler=run)
@@ -66,6 +68,37 @@ def _set_initial(history: History, value: Json) -> None:
     if history.model == "kv" and not isinstance(value, str | None):
         raise HistoryError("""--initial: model kv needs a string, such as '"0"'""")
     history.meta["initial"] = value
+
+
+def _set_work(history: History, names: list[str]) -> None:
+    if history.model != "app":
+        raise HistoryError("--app-work needs the model app")
+    validate(history, "exclusive")
+    reported = dict.fromkeys(op.key for op in history.ops if op.f == "begin")
+    # A run without the option has tested a program's only name as if it had been given.
+    recorded = history.meta.get("work") or (list(reported) if len(reported) == 1 else [])
+    history.meta["work"] = list(dict.fromkeys(names))
+    if history.meta["work"] != recorded:
+        history.meta[RECORDED_WORK] = recorded
+
+
+def _next_commands(
+    options: argparse.Namespace, history: History, judgements: list[Judgement]
+) -> dict[str, str]:
+    """The commands that apply the checkers' proposed options, by their labels."""
+    proposed = [option for it in judgements for option in it.proposed_options]
+    commands = {}
+    if proposed and not options.app_work:
+        given = [f"--model={history.model}"] if options.model else []
+        given += [f"--format={options.format}"] if "--format" in options.given else []
+        words = ["jepsen-lite", "check", str(options.file.absolute()), *given, *proposed]
+        commands["check"] = command_line(words)
+    command = history.meta.get("command")
+    if proposed and isinstance(command, str):
+        for name in history.meta.get(RECORDED_WORK, ()):
+            command = command.replace(f" {command_line([f'--app-work={name}'])} ", " ", 1)
+        commands["rerun"] = f"{command} {command_line(proposed)}"
+    return commands
 
 
 def read(path: Path, form: str) -> History:
@@ -108,6 +141,8 @@ def run(options: argparse.Namespace) -> int:
         history.model = options.model or history.model
         if "--initial" in options.given:
             _set_initial(history, options.initial)
+        if options.app_work:
+            _set_work(history, options.app_work)
         if options.search_limit:
             history.meta["settings"] = {"search_limit": options.search_limit}
         judgements = check(history)
@@ -120,16 +155,19 @@ def run(options: argparse.Namespace) -> int:
     records = [judgement.to_json() for judgement in judgements]
     explanation = explain(history, records)
     initial = initial_value.suggest(history, judgements, check)
+    commands = _next_commands(options, history, judgements)
     if options.json:
         record = {
             "verdict": verdict.value,
             "explanation": explanation and explanation.sentence,
             "suggested_initial": initial and json.loads(initial),
             "judgements": records,
+            **commands,
         }
         sys.stdout.write(json.dumps(record) + "\n")
     else:
         sys.stdout.write(format_verdict(verdict, judgements, explanation))
+        sys.stdout.writelines(f"{label}: {escaped(it)}\n" for label, it in commands.items())
         if initial:
             sys.stdout.write(
                 f"The history is valid if every register starts at {initial}."

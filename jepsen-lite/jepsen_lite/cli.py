@@ -53,7 +53,7 @@ test was inconclusive), 4 the cluster could not be started, 130 interrupted."""
 EXAMPLES: Final = f"""\
 examples:
   jepsen-lite run --app ./service.py --copies 3
-  jepsen-lite run --app ./service.py --app-work billing --require-fencing
+  jepsen-lite run --app ./service.py --app-work billing --app-work 'item-*'
   jepsen-lite run --workload register --faults kill:leader,partition --time 30
   jepsen-lite run --workload lock --faults pause:leader,clock-drift --nodes 5 --seed 7
   jepsen-lite run --workload register --hosts db1:2181,db2:2181,db3:2181
@@ -132,7 +132,7 @@ def _execute(kind: type[Run], settings: Settings, *, as_json: bool) -> int:
 
 def _format_result(result: Result) -> str:
     lines = app_summary.lines(result) if result.settings.app else _workload_summary(result)
-    lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.settings.command()}"]
+    lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.rerun}"]
     return "\n".join(map(escaped, lines))
 
 

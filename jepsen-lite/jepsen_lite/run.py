@@ -37,7 +37,7 @@ from jepsen_lite.history_file import Writer
 from jepsen_lite.interruption import in_daemon_thread, stop_signals, uninterrupted
 from jepsen_lite.recorder import Recorder
 from jepsen_lite.settings import Settings
-from jepsen_lite.terminal import clear_line, warn
+from jepsen_lite.terminal import clear_line, command_line, warn
 from jepsen_lite.traffic import Traffic
 from jepsen_lite.verdict import Judgement, Verdict, merged
 from jepsen_lite.workloads import WORKLOADS, Workload
@@ -64,10 +64,17 @@ class Result:
     directory: Path
     explanation: Explanation | None = None
 
+    @property
+    def rerun(self) -> str:
+        """The command that repeats the run, with the options that the checkers propose."""
+        options = [option for it in self.judgements for option in it.proposed_options]
+        return f"{self.settings.command()} {command_line(options)}".rstrip()
+
     def to_json(self) -> dict[str, Any]:
         return {
             "settings": self.settings.to_json(),
             "command": self.settings.command(),
+            "rerun": self.rerun,
             "verdict": self.verdict.value,
             "explanation": self.explanation and self.explanation.sentence,
             "figures": self.figures,

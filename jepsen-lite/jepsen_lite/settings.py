@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
+
+from jepsen_lite.terminal import command_line
 
 SEARCH_LIMIT: Final = 500_000
 """The default of ``--search-limit``. Reaching it takes a few seconds."""
@@ -70,7 +71,7 @@ class Settings:
     search_limit: int = SEARCH_LIMIT
     """The most steps that the linearizability search may take for one key."""
     app_work: tuple[str, ...] = ()
-    """The names of the work of ``app`` that must go on for the whole run."""
+    """The names or patterns of the work of ``app`` that must go on for the whole run."""
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
@@ -129,4 +130,4 @@ class Settings:
                 argv += [f"--{name.replace('_', '-')}", f"{value:g}"]
         for key, value in self.server.items():
             argv += ["--set", f"{key}={value}"]
-        return shlex.join(argv)
+        return command_line(argv)

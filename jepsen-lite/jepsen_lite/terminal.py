@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TextIO
 
@@ -11,6 +13,21 @@ from typing import TextIO
 def escaped(text: str) -> str:
     """``text`` with control characters, line breaks and bidi overrides as escape sequences."""
     return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+
+
+def command_line(words: Iterable[str]) -> str:
+    """Quote ``words`` for a shell. The result is printable, so :func:`escaped` leaves it intact."""
+    return " ".join(shlex.quote(word) if word.isprintable() else _quoted(word) for word in words)
+
+
+def _quoted(word: str) -> str:
+    chars = (
+        char
+        if char.isprintable() and char not in "\\'"
+        else "".join(f"\\{byte:03o}" for byte in os.fsencode(char))
+        for char in word
+    )
+    return f"$'{''.join(chars)}'"
 
 
 def write(stream: TextIO, text: str) -> None:

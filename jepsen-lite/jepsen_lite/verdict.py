@@ -75,6 +75,8 @@ class Judgement:
     figures: dict[str, int | float] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     """Full sentences about what the check could not judge. They do not affect the verdict."""
+    proposed_options: list[str] = field(default_factory=list)
+    """Options with which a repeated run can judge what this one could not."""
 
     def add(self, rule: str, sentence: str, *ops: int, calls: tuple[int, ...] = ()) -> None:
         """Record a violation of ``rule``, with the ids of the operations that show it."""
@@ -110,6 +112,7 @@ class Judgement:
             "reasons": self.reasons,
             "figures": self.figures,
             "notes": self.notes,
+            "proposed_options": self.proposed_options,
         }
 
 

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import html
+import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -120,7 +123,7 @@ def test_a_correct_service_has_its_stale_write_refused(run, command, faults):
     the overlap to the pause.
     """
     # The session timeout must be longer than the takeover.
-    output = run(command, faults, "--require-fencing", session_s=10)
+    output = run(command, faults, session_s=10)
     assert re.match(REFUSED, output), output
 
 
@@ -151,11 +154,9 @@ def test_a_kazoo_leader_that_ignores_suspended_is_invalid(run):
     assert re.match("INVALID: .*during app-partition.*prevented.*SUSPENDED", output), output
 
 
-def test_a_leader_fenced_only_by_its_session_is_unknown_with_require_fencing(run):
-    """The leader exits without reporting a refused write. Without the option, the run would be
-    valid.
-    """
-    output = run("python by_hand.py correct", "app-pause", "--require-fencing", session_s=4)
+def test_a_leader_fenced_only_by_its_session_is_unknown(run):
+    """The leader exits without reporting a refused write."""
+    output = run("python by_hand.py correct", "app-pause", session_s=4)
     start = "UNKNOWN: (Fencing|The machine stalled .* why fencing)"
     assert re.match(f"{start} was not tested: a stale write was tried", output), output
     assert "[jepsen-lite " not in output, "the copies' logs do not explain this verdict"
@@ -165,7 +166,7 @@ def test_the_verdict_says_that_ptrace_was_denied(run, monkeypatch):
     """Otherwise the verdict would advise changing the program."""
     monkeypatch.setattr(threads, "writer_held", lambda *_: contextlib.nullcontext(False))
     output = run("python by_hand.py correct", "app-pause", session_s=4)
-    assert re.match("VALID: Fencing was not tested: .*needs ptrace", output), output
+    assert re.match("UNKNOWN: Fencing was not tested: .*needs ptrace", output), output
 
 
 @pytest.mark.exhaustive
@@ -179,7 +180,7 @@ def test_an_exit_on_expiry_does_not_fence_another_resource(run):
     ("form", "expected"),
     [
         ("eager", "(?s)INVALID: .*during app-standby.*first in the queue"),
-        pytest.param("correct", "VALID: Fencing was not tested", marks=pytest.mark.exhaustive),
+        pytest.param("correct", "UNKNOWN: Fencing was not tested", marks=pytest.mark.exhaustive),
     ],
 )
 def test_app_standby_finds_a_copy_that_leads_before_it_is_first_in_the_queue(run, form, expected):
@@ -294,8 +295,41 @@ def test_a_job_that_a_reelected_leader_does_not_restart_is_unknown(run):
     edit("service.py", "import os\n", "import contextlib\nimport os\n")
     edit("service.py", "HOSTS = ", "jobs = iter([ExclusiveWork('cleanup')])\nHOSTS = ")
     edit("service.py", "as work:", "as work, next(jobs, contextlib.nullcontext()):")
-    output = run("python service.py $JEPSEN_LITE_COPY", "app-partition", "--app-timeout=20")
-    assert re.match('UNKNOWN: .*the work on "cleanup" was interrupted', output), output
+    options = "--app-timeout=20", "--app-work=report", "--app-work=cleanup"
+    output = run("python service.py $JEPSEN_LITE_COPY", "app-partition", *options)
+    assert re.match('UNKNOWN: .*the work on "cleanup" must go on', output), output
+
+
+def test_several_names_without_app_work_get_a_warning_and_a_command(run, tmp_path):
+    edit("service.py", "as work:", "as work, ExclusiveWork('clean up'):")
+    output = run("python service.py $JEPSEN_LITE_COPY", "app-term")
+    assert re.match("UNKNOWN: .*several names", output), output
+    assert output.count("warning: this run cannot be valid") == 1
+    (rerun,) = re.findall("^rerun: (.*)", output, re.MULTILINE)
+    assert set(cli.parser().parse_args(shlex.split(rerun)[1:]).app_work) == {"report", "clean up"}
+    (result,) = tmp_path.glob("*/result.json")
+    assert json.loads(result.read_text())["rerun"] == rerun
+    assert html.escape(rerun) in result.with_name("report.html").read_text()
+
+
+@pytest.mark.parametrize(
+    ("form", "expected"),
+    [
+        ("correct", "VALID: "),
+        ("quitting", '(INVALID|UNKNOWN): .*had not worked on "item-\\*" again since it was cut'),
+    ],
+)
+def test_a_consumer_must_work_again_after_a_partition_if_its_pattern_is_first(run, form, expected):
+    options = "--app-work=item-*", "--app-timeout=15"
+    output = run(f"python consumer.py {form}", "app-partition", *options, session_s=3)
+    assert re.match(expected, output), output
+
+
+def test_a_copy_that_leads_again_must_also_resume_its_other_work(run):
+    """The copy that was cut off takes over after the kill, and the restarted one consumes."""
+    options = "--app-work=lead", "--app-work=item-*", "--app-timeout=15"
+    output = run("python consumer.py quitting", "app-partition,app-kill", *options, session_s=3)
+    assert re.match(r'UNKNOWN: .*the work on "item-\*" must go on', output), output
 
 
 def test_the_test_of_fencing_aims_at_the_named_work(run):

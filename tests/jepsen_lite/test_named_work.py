@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import shlex
+import subprocess
 
 import pytest
 
@@ -11,6 +13,7 @@ from jepsen_lite.checkers import exclusive, resumption
 from jepsen_lite.checkers.exclusive_monitor import Monitor
 from jepsen_lite.history import NS_PER_S, Fault, History, Op, Outcome
 from jepsen_lite.history_file import Writer
+from jepsen_lite.settings import Settings
 
 START = "a begin lead, b begin shard"
 TAKEOVER = f"{START}, a disconnect, a end lead, b begin lead, a reconnect"
@@ -18,6 +21,7 @@ END = "t healed, t stop"
 ALONE = "t healed, b remove, b exit"
 STALE = "a begin {0} 1, a attempt {0} 1, a pause, b begin {0} 2, b effect {0} 2, a proceed {0} 1"
 ITEMS = "a begin i1, a end i1, a begin i2, a disconnect, a end i2, b begin i2, a reconnect"
+REFUSED = f"{STALE}, a refused {{0}} 1, a end {{0}} 1, a resume"
 LONG_END = f"t healed, {'t start, ' * 10}t stop"
 
 
@@ -89,25 +93,34 @@ def test_recovery_is_judged_for_the_named_work_and_safety_for_all(events, named,
     assert text in result
 
 
-@pytest.mark.parametrize(("first", "is_tested"), [("x", True), ("lead", False)])
-def test_only_a_refusal_under_the_first_name_tests_fencing(first, is_tested):
-    events = f"{STALE.format('x')}, a refused x 1, a end x 1, a resume, {TAKEOVER}, {END}"
-    result = judged(events, first, "x")
-    assert ("tried and refused" in result) is is_tested
-    assert ('Only the writes on "lead" count' in result) is not is_tested
+@pytest.mark.parametrize(
+    ("other", "named", "verdict", "text"),
+    [
+        ("y 1", "x1 y", "valid", 'Only the writes on "x1" count'),
+        ("y 1", "x* y", "valid", "tried and refused"),
+        ("y 1", "y x1", "unknown", 'Only the writes on "y" count'),
+        ("y", "y x1", "valid", "tried and refused"),
+        ("y", "y", "unknown", "name that work with --app-work. If the writes need no fencing"),
+    ],
+)
+def test_fencing_is_tested_under_the_first_name_that_has_tokens(other, named, verdict, text):
+    events = f"c begin {other}, {REFUSED.format('x1')}, c kill, c exit, b begin {other}, {END}"
+    result = judged(events, *named.split())
+    assert result.startswith(verdict)
+    assert text in result
 
 
-@pytest.mark.parametrize(("named", "must_lead"), [([], False), (["lead", "shard"], True)])
-def test_a_shard_counts_as_leading_again_only_if_no_work_is_named(named, must_lead):
-    events = f"{TAKEOVER}, b end shard, a begin shard"
-    assert monitor_of(events, *named).must_lead_again("a") is must_lead
-    assert not monitor_of(f"{events}, b end lead, a begin lead", *named).must_lead_again("a")
+@pytest.mark.parametrize(("named", "again"), [("lead", "lead"), ("i*", "i3")])
+def test_only_work_under_the_first_name_or_pattern_counts_as_leading_again(named, again):
+    events = f"{ITEMS}, a begin shard"
+    assert monitor_of(events, named, "shard").must_lead_again("a")
+    assert not monitor_of(f"{events}, a begin {again}", named).must_lead_again("a")
 
 
 def test_the_run_waits_for_exactly_the_named_work():
-    """Without names, "once" would be exempt and "shard" would be waited for."""
     events = f"{TAKEOVER}, b begin once, b effect shard, b effect shard, b remove, a begin lead"
-    assert resumption.missing(monitor_of(events, "lead", "once"), 20 * NS_PER_S) == ["once"]
+    monitor = monitor_of(events, "lead", "once", "l*", "o*")
+    assert resumption.missing(monitor, 20 * NS_PER_S) == ["once", "o*"]
 
 
 def test_the_time_without_a_leader_ignores_other_work():
@@ -115,14 +128,11 @@ def test_the_time_without_a_leader_ignores_other_work():
     assert exclusive.check(history).figures["longest_without_leader_s"] == 2
 
 
-@pytest.mark.parametrize(
-    ("events", "named", "missing"),
-    [(START, ["lead"], "a leader"), ("a begin lead", [], "a leader"), (START, [], "any name")],
-)
-def test_work_under_several_names_is_not_called_a_leader(events, named, missing):
-    assert exclusive.idle_label(history_of(f"{events}, {END}", *named)).endswith(missing)
+def test_the_time_without_a_leader_is_not_given_if_the_leader_is_not_known():
+    assert "longest_without_leader_s" not in exclusive.check(history_of(f"{START}, {END}")).figures
 
 
+@pytest.mark.parametrize("named", [[], ["i*"]])
 @pytest.mark.parametrize(
     "ending", [LONG_END, f"{ALONE}, a idle 30, a kill, a exit, a start, a begin i3, t stop"]
 )
@@ -135,9 +145,9 @@ def test_work_under_several_names_is_not_called_a_leader(events, named, missing)
         ("outage, b end i2", False),
     ],
 )
-def test_silence_is_unknown_if_the_last_work_ended_without_a_fault(last, is_drained, ending):
+def test_silence_is_unknown_if_the_last_work_ended_without_a_fault(last, is_drained, ending, named):
     """Correct workers that had finished every item were told to campaign again."""
-    result = judged(f"{ITEMS}, {last}, {ending}")
+    result = judged(f"{ITEMS}, {last}, {ending}", *named)
     assert result.startswith("unknown" if is_drained else "invalid")
     assert ("supply work for the whole run" in result) is is_drained
 
@@ -148,38 +158,129 @@ def test_named_work_must_not_run_out():
     assert judged(events, "x").startswith("invalid")
 
 
-def test_a_valid_run_with_several_names_says_what_it_could_not_judge():
-    events = f"c begin item, c end item, c begin billing, {TAKEOVER}, t overdue item 30, {END}"
-    result = judged(events)
+def test_several_names_need_app_work_and_one_name_does_not():
+    result = judged(f"{ITEMS}, {TAKEOVER}, {END}")
+    assert result.startswith("unknown")
+    assert 'several names, "lead", "shard" and "i*" (2 names)' in result
+    assert judged(f"a begin x, a kill, a exit, b begin x, {END}").startswith("valid")
+    assert judged(f"{TAKEOVER}, a begin shard, b effect shard").startswith("invalid")
+
+
+def test_a_valid_verdict_lists_the_work_that_no_option_covered():
+    events = f"{ITEMS}, {TAKEOVER}, {END}"
+    result = judged(events, "lead")
     assert result.startswith("valid")
-    assert 'No fault struck a copy during its work on "billing", "shard" and "item".' in result
-    assert 'The work on "item" stopped' in result
-    assert "--app-work" in result
-    assert "--app-work" not in judged(events, "lead")
-    assert "--app-work" not in judged(f"a begin x, a kill, a exit, b begin x, {END}")
+    assert 'on "shard" and "i*" (2 names), which was checked only for overlaps' in result
+    assert "--app-work" not in judged(events, "lead", "s*", "i?")
+
+
+@pytest.mark.parametrize(
+    ("later", "named", "verdict", "text"),
+    [
+        ("b end i2, t healed, b begin i3", "i*", "valid", "the work resumed"),
+        ("b end i2, t healed", "i*", "unknown", 'no copy had worked on "i*"'),
+        ("c kill, c exit, b end i2, t healed", "i*", "unknown", 'no copy had worked on "i*"'),
+        ("b end i2, t healed, b begin i3", "i2 i*", "unknown", 'no copy had worked on "i2"'),
+        ("t healed, t overdue i* 30", "i*", "unknown", 'the work on "i*" must go on'),
+        ("t healed", "item-*", "unknown", 'no copy reported work on "item-*"'),
+        ("b begin i[3], t healed", "i[3]", "valid", "the work resumed"),
+        ("c begin i*, c kill, c exit, t healed", "i*", "invalid", 'no copy had worked on "i*"'),
+    ],
+)
+def test_a_pattern_needs_work_under_some_matching_name(later, named, verdict, text):
+    """A name with wildcards that the program has reported is not a pattern."""
+    events = f"c begin i0, c end i0, {ITEMS}, {TAKEOVER}, {later}, t stop"
+    result = judged(events, "lead", *named.split())
+    assert result.startswith(verdict)
+    assert text in result
+
+
+def service(items, shards=("shard-1", "shard-2"), later="t start"):
+    """A run in which the shards and the leadership move to copy b, which then works on items."""
+    moves = [", ".join(f"{copy} begin {name}" for name in (*shards, "plan")) for copy in ("a", "b")]
+    done = ", ".join(f"b begin {name}, b end {name}" for name in items)
+    return f"{moves[0]}, a kill, a exit, {moves[1]}, {done}, {later}, {END}"
+
+
+@pytest.mark.parametrize(
+    ("events", "proposed"),
+    [
+        (service(f"item-{n}" for n in range(500)), "plan shard-1 shard-2 shard-* item-*"),
+        (service(["migrate"], later="b end shard-1"), "plan shard-2 shard-*"),
+        (service(["migrate"], later="b end shard-1, b begin shard-3"), "plan shard-*"),
+        (service(["migrate"], later="b kill, b exit"), "plan shard-*"),
+        (service(["p1", "p2"], ["eu"]), "eu plan p[0-9]*"),
+        (service(["3fa85f64", "c9bf9e57"], []), "plan [0-9]*"),
+        (service(["a[\x1b-1", "a[\x1b-2"], ["x\x9b*"]), "plan x?[*] a[[]?-*"),
+    ],
+    ids=["stable", "removed", "rotating", "dead", "shared-prefix", "ids", "unprintable"],
+)
+def test_the_proposal_names_permanent_work_and_has_patterns_for_the_rest(events, proposed):
+    options = exclusive.check(history_of(events)).proposed_options
+    assert options == [f"--app-work={it}" for it in proposed.split()]
+
+
+def saved(directory, events, *named):
+    history, path = history_of(events), directory / "a history.jsonl"
+    meta = {"work": list(named), "command": Settings("app", app="true", app_work=named).command()}
+    with Writer(path, History(model="app", meta=meta)) as writer:
+        for op in history.ops:
+            writer.op(op)
+        writer.fault(Fault("app-kill", ["a"], 0, 1))
+    return str(path)
 
 
 @pytest.mark.parametrize(
     ("named", "status", "text"),
     [
-        ([], 0, "Use --app-work"),
+        ([], 3, "several names"),
         (["lead"], 1, 'worked on "lead"'),
         (["\x1b[2J\x9b"], 3, "no copy reported work on"),
         ([7], 2, "meta.work: expected"),
     ],
 )
 def test_check_takes_the_names_from_the_history(tmp_path, capsys, named, status, text):
-    history = history_of(
-        f"{START}, b end shard, a begin shard, a kill, a exit, b begin shard, {END}"
-    )
-    path = tmp_path / "history.jsonl"
-    with Writer(path, History(model="app", meta={"work": named})) as writer:
-        for op in history.ops:
-            writer.op(op)
-    assert cli.main(["check", str(path), "--search-limit=9"]) == status
+    events = f"{START}, b end shard, a begin shard, a kill, a exit, b begin shard, {END}"
+    assert cli.main(["check", saved(tmp_path, events, *named), "--search-limit=9"]) == status
     output = "".join(capsys.readouterr())
     assert text in output
     assert output.replace("\n", "").isprintable()
+
+
+def test_check_proposes_commands_in_text_and_json(tmp_path, capsys):
+    path = saved(tmp_path, service(["i$1", "i$2"], later="b begin i$3"))
+    assert cli.main(["check", path, "--json"]) == 3
+    result = json.loads(capsys.readouterr().out)
+    assert cli.main(["check", path]) == 3
+    assert f"check: {result['check']}\nrerun: {result['rerun']}\n" in capsys.readouterr().out
+    assert result["rerun"].endswith(" '--app-work=i$*'")
+    assert cli.main(shlex.split(result["check"])[1:]) == 0
+
+
+@pytest.mark.parametrize("recorded", [[], ["shard"]])
+@pytest.mark.parametrize(
+    ("events", "gap"),
+    [
+        (f"{TAKEOVER}, b kill, b exit, c begin lead, c begin shard, {END}", "client a did not"),
+        (f"{START}, b kill, b exit, a begin shard, {END}", "no app-kill struck"),
+        (f"{START}, a kill, a exit, {END}", 'did not wait for work on "lead"'),
+    ],
+)
+def test_check_does_not_judge_what_the_run_did_not_test(tmp_path, capsys, recorded, events, gap):
+    """Each history can come from a correct program and from a broken one."""
+    assert cli.main(["check", saved(tmp_path, events, *recorded), "--app-work=lead"]) == 3
+    output = capsys.readouterr().out
+    assert gap in output
+    assert cli.parser().parse_args(shlex.split(output.splitlines()[-1])[2:]).app_work == ["lead"]
+
+
+@pytest.mark.needs("bash")
+def test_a_shell_reads_unprintable_words_of_the_command_unchanged():
+    app = "a\n'\\\x1b7\u202e é"
+    command = Settings("app", app=app).command()
+    assert command.isprintable()
+    words = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {command}"])
+    assert app.encode() in words.split(b"\0")
 
 
 def test_the_command_that_repeats_a_run_has_the_same_names():

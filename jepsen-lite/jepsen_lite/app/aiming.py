@@ -92,11 +92,11 @@ async def _catch(
         reports.read()
         for copy, tree in trees.items():
             if is_sure and has_tripped and wire.covers(tree.known):
-                for work in reports.monitor.leading(copy.name):
+                for work in reports.monitor.fenced(copy.name):
                     attempt = work.attempt
                     if attempt and attempt.value is not None and attempt not in passed:
                         return Held(copy, tree, work, attempt)
-        passed = [work.attempt for work in reports.monitor.leading()]
+        passed = [work.attempt for work in reports.monitor.fenced()]
         # A thread that has not halted may be writing a report. Resuming the copies below could
         # cancel the SIGSTOP for that report, so the next stop may come after the write.
         is_sure = are_stopped

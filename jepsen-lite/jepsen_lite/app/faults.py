@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from jepsen_lite.app import aiming, sessions
@@ -16,7 +17,7 @@ from jepsen_lite.app.copies import Copy
 from jepsen_lite.app.reports import Reports
 from jepsen_lite.app.shutdown import KILL_AFTER_S
 from jepsen_lite.checkers import exclusive
-from jepsen_lite.checkers.exclusive_monitor import PAUSE_GRACE_S
+from jepsen_lite.checkers.exclusive_monitor import PAUSE_GRACE_S, Monitor, Work
 from jepsen_lite.clusters.cluster import Cluster
 from jepsen_lite.faults.catalogue import UnknownFaultError
 
@@ -73,7 +74,7 @@ def select(faults: tuple[str, ...]) -> list[str]:
 def is_aimed(text: str, reports: Reports) -> bool:
     """Whether to delay this fault until the leader is about to write, to test fencing tokens."""
     monitor = reports.monitor
-    has_token = any(work.begin.value is not None for work in monitor.leading())
+    has_token = any(work.begin.value is not None for work in monitor.fenced())
     return text in {"app-pause", "app-pause:leader"} and (has_token or monitor.writes.attempts > 0)
 
 
@@ -93,12 +94,15 @@ async def inject(text: str, copy: Copy, reports: Reports, timeout_s: float) -> s
     leading and no copy took over."""
     kind, exits = KINDS[text.partition(":")[0]], copy.exits
     kind.inject(copy)
-    was_at_work, takeover = bool(reports.monitor.leading(copy.name)), _takeover(copy, reports)
+    works = reports.monitor.leading(copy.name)
+    was_at_work, takeover = bool(works), _Takeover(copy, works, reports.monitor)
     if kind.heal is None:
         await reports.wait_until(lambda: copy.exits > exits, 2 * KILL_AFTER_S)
     if was_at_work:
-        await reports.wait_until(takeover, timeout_s)
-    evidence = takeover() if was_at_work else f"{copy.name} was not at work"
+        await reports.wait_until(takeover.of_same_work, timeout_s)
+    evidence = (
+        takeover.of(reports.monitor.first_name) if was_at_work else f"{copy.name} was not at work"
+    )
     if kind.heal:
         await reports.sleep(FIRST_EFFECT_S if was_at_work else timeout_s / 2)
         if kind.inject is Copy.disconnect:
@@ -152,27 +156,35 @@ async def restart_standbys(
 async def finish_aimed(
     held: aiming.Held, cluster: Cluster, reports: Reports, timeout_s: float
 ) -> str:
-    takeover = _takeover(held.copy, reports)
+    takeover = _Takeover(held.copy, reports.monitor.fenced(held.copy.name), reports.monitor)
     await aiming.write_late(held, cluster, reports, timeout_s)
-    evidence = takeover()
+    evidence = takeover.of(reports.monitor.fenced_name)
     held.copy.resume()
     await wait_alone(reports)
     return evidence
 
 
-def _takeover(copy: Copy, reports: Reports) -> Callable[[], str]:
-    """Return a function that names the copy that took over this copy's current work, if any."""
-    monitor, exits = reports.monitor, copy.exits
-    names = {work.begin.key for work in monitor.leading(copy.name)}
-    before = len(monitor.works)
+class _Takeover:
+    """Finds the copy that takes over ``works`` from ``copy``. The methods return "" if none has."""
 
-    def takeover() -> str:
-        for begin in (work.begin for work in monitor.works[before:]):
-            if begin.key in names and (begin.process != copy.name or copy.exits > exits):
+    def __init__(self, copy: Copy, works: list[Work], monitor: Monitor) -> None:
+        self._copy, self._exits = copy, copy.exits
+        self._names = {work.begin.key for work in works}
+        self._monitor, self._before = monitor, len(monitor.works)
+
+    def of_same_work(self) -> str:
+        return self._first(lambda name: name in self._names)
+
+    def of(self, wanted: str | None) -> str:
+        """For a pattern, any matching name will do, because the copy may have finished its item."""
+        return self.of_same_work() or self._first(partial(self._monitor.matches, wanted))
+
+    def _first(self, is_wanted: Callable[[object], bool]) -> str:
+        has_restarted = self._copy.exits > self._exits
+        for begin in (work.begin for work in self._monitor.works[self._before :]):
+            if is_wanted(begin.key) and (begin.process != self._copy.name or has_restarted):
                 return f"{begin.process} took over"
         return ""
-
-    return takeover
 
 
 async def wait_alone(reports: Reports) -> None:

@@ -118,12 +118,12 @@ class Reports:
             await asyncio.sleep(POLL_S)
 
     async def wait_resumed(self, within_s: float) -> None:
-        """Wait for work under each name that is expected to go on, and record the names that have
-        none in time."""
+        """Wait for work under each name or pattern of --app-work, and record those that have none
+        in time."""
         self.read()
         since_ns = self._latest_ns
 
-        def missing() -> list[str | int | None]:
+        def missing() -> list[str]:
             return [
                 it for it in resumption.missing(self.monitor, since_ns) if it not in self._overdue
             ]

@@ -34,6 +34,7 @@ from jepsen_lite.progress import Progress
 from jepsen_lite.recorder import Recorder, now_ns
 from jepsen_lite.run import HISTORY, Result, Run, make_directory, require_client
 from jepsen_lite.terminal import warn
+from jepsen_lite.wording import some
 
 REPORTS: Final = "reports/reports.txt"
 """The report file. It has its own directory, because ``Tripwire`` reacts to any write there."""
@@ -105,6 +106,7 @@ class AppRun(Run):
                 await stack.enter_async_context(copy.routed(cluster, free))
             group = await stack.enter_async_context(asyncio.TaskGroup())
             stack.callback(group.create_task(_keep_reading(reports)).cancel)
+            stack.callback(group.create_task(_warn_of_names(reports.monitor)).cancel)
             for copy in copies:
                 stack.callback(group.create_task(copy.supervise()).cancel)
             yield copies
@@ -304,6 +306,8 @@ class AppRun(Run):
         def leaders() -> list[Copy]:
             return [copy for copy in waiting if not monitor.must_lead_again(copy.name)]
 
+        if not waiting and len(monitor.named) > 1:
+            await self._leave_one_alone(copies, reports)
         while waiting and not reports.is_decided:
             self._enter("waiting for each copy to lead again")
             for copy in copies:
@@ -315,11 +319,34 @@ class AppRun(Run):
             waiting = [copy for copy in waiting if copy not in leaders()]
         return None
 
+    async def _leave_one_alone(self, copies: list[Copy], reports: Reports) -> None:
+        """Check that a copy that has led again after a partition or pause also does the other named
+        work. Its rivals would otherwise hide that it has dropped its shards or its consumer."""
+        if alone := next((it for it in copies if it.name in reports.monitor.returned), None):
+            self._enter("waiting for one copy to do all the work")
+            for copy in copies:
+                if copy is not alone:
+                    copy.remove()
+            await reports.wait_resumed(self.settings.app_timeout_s)
+
 
 async def _term(cluster: Cluster) -> int:
     """The Raft term, or 0 if unknown, as for ZooKeeper."""
     statuses = await cluster.status() if isinstance(cluster, CoordCluster) else []
     return max((int(status["term"]) for status in statuses if status), default=0)
+
+
+async def _warn_of_names(monitor: Monitor) -> None:
+    """Warn as soon as the run cannot become valid for lack of --app-work."""
+    while not monitor.needs_names:
+        await asyncio.sleep(5 * POLL_S)
+    Progress(sys.stderr).end()
+    warn(
+        "warning: this run cannot be valid, because the program reports several names"
+        f" ({some([work.begin.key for work, *_ in monitor.names.values()])}). Name the work that"
+        " must go on with --app-work, the leader's first, or wait for the verdict to propose a"
+        " command"
+    )
 
 
 async def _keep_reading(reports: Reports) -> None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from jepsen_lite import history_file
 from jepsen_lite.checkers import stale_writes
-from jepsen_lite.checkers.exclusive import conclusion, idle_label
-from jepsen_lite.run import HISTORY, Result
+from jepsen_lite.checkers.exclusive import conclusion
+from jepsen_lite.run import Result
 from jepsen_lite.verdict import Verdict
 from jepsen_lite.wording import counted
 
@@ -31,16 +30,15 @@ def lines(result: Result) -> list[str]:
             text.append(f"  inconclusive: {event if is_repeated else reason}")
     text += [f"  {note}" for note in judgement.notes if note not in first]
     if judgement.figures:
-        label = idle_label(history_file.read(result.directory / HISTORY))
-        text.append(
-            f"{counted(result.figures['strikes'], 'fault')}; {label}"
-            f" {judgement.figures['longest_without_leader_s']:.1f} s"
-        )
+        idle_s = judgement.figures.get("longest_without_leader_s")
+        gap = "" if idle_s is None else f"; longest time without a leader {idle_s:.1f} s"
+        text.append(f"{counted(result.figures['strikes'], 'fault')}{gap}")
     if stalled_s := judgement.figures.get("stalled_s"):
         text.append(f"the machine stalled a copy or jepsen-lite for {stalled_s:.1f} s in all")
     has_no_leader = any(it.rule in {"no-leader", "no-campaign"} for it in judgement.findings)
-    # If untested fencing is the only reason for an unknown verdict, the copies' output is no help.
-    is_explained = list(judgement.reasons) == [stale_writes.untested(judgement.figures)]
+    # The copies' output is no help if only the test of fencing or --app-work is missing.
+    is_explained = judgement.reasons == [stale_writes.untested(judgement.figures)]
+    is_explained |= len(judgement.reasons) == 1 and bool(judgement.proposed_options)
     for name in result.figures["outputs"]:
         text.append(f"output: {result.directory / name}")
         if (result.verdict is Verdict.UNKNOWN and not is_explained) or has_no_leader:

@@ -10,16 +10,26 @@ from collections.abc import Sequence
 from difflib import SequenceMatcher
 from typing import Any, Final
 
-from jepsen_lite.checkers import resumption, stale_writes
+from jepsen_lite.checkers import resumption, stale_writes, work_names
 from jepsen_lite.checkers.exclusive_monitor import Monitor, Work
 from jepsen_lite.history import FOREVER, NS_PER_S, History, Op
 from jepsen_lite.verdict import Judgement
-from jepsen_lite.wording import client, shown, some
+from jepsen_lite.wording import client, listed, shown, some
 
 STANDBY: Final = "app-standby"
 WAIT_LONGER: Final = "if the program works less often than that, raise --app-timeout"
 SUPPLY_WORK: Final = f"supply work for the whole run, or, {WAIT_LONGER}"
+RECORDED_WORK: Final = "recorded_work"
+"""The key in ``meta`` for the run's own --app-work, if ``jepsen-lite check`` has replaced it."""
 _REPORTED_NAMES_SHOWN: Final = 20
+_HIT_OF_FAULT: Final = {
+    "app-partition": "disconnect",
+    "app-term": "terminate",
+    "app-kill": "kill",
+    "app-pause": "pause",
+}
+_AFTERMATH_NS: Final = 3 * NS_PER_S
+"""How long a copy may still react to a server fault that has ended."""
 
 
 def check(history: History) -> Judgement:
@@ -39,34 +49,33 @@ def check(history: History) -> Judgement:
     elif not judgement.found:
         _check_evidence(monitor)
         _check_recovery(history, ops, monitor)
-        resumption.check(history, ops, monitor)
-        judgement.notes = resumption.unjudged(ops, monitor)
+        resumption.check(ops, monitor)
         led = monitor.works_on(monitor.first_name)
         if not monitor.faults_at_work and not _met_fault_elsewhere(history, led):
             judgement.cannot_say(f"no fault met a copy at work{on_name(monitor.first_name)}")
-        others_have_tokens = any(it.begin.value is not None for it in {*monitor.works} - {*led})
-        if others_have_tokens and stale_writes.untested(monitor.writes.figures):
-            judgement.notes.append(
-                f"Only the writes{on_name(monitor.first_name)} count for the test of fencing."
-            )
+        if RECORDED_WORK in history.meta:
+            _check_aim(history, ops, monitor)
+        judgement.notes = _unjudged(monitor)
     judgement.figures = {
         "operations": len(ops),
         "excused_overlaps": monitor.excused,
         "clock_faults": sum(op.f == "clock" for op in ops),
         **monitor.writes.figures,
+        "names_with_token": len(monitor.with_tokens),
         "stalled_s": round(monitor.longest_stall()[0], 3),
-        "longest_without_leader_s": round(_longest_idle_ns(ops, monitor.named) / NS_PER_S, 3),
     }
+    if not monitor.needs_names:
+        idle_ns = _longest_idle_ns(ops, monitor.named)
+        judgement.figures["longest_without_leader_s"] = round(idle_ns / NS_PER_S, 3)
+    if judgement.found:
+        return judgement
+    if monitor.needs_names:
+        _ask_for_names(ops, monitor)
+    untested = stale_writes.untested(judgement.figures)
+    # Another reason, such as a run that ended early, would also explain the untested fencing.
+    if untested and monitor.with_tokens and not judgement.reasons:
+        judgement.cannot_say(untested)
     return judgement
-
-
-def idle_label(history: History) -> str:
-    """What ``longest_without_leader_s`` measures. Work on a shard does not show a leader."""
-    names = {op.key for op in history.ops if op.f == "begin" and op.is_ok}
-    missing = (
-        "work under any name" if len(names) > 1 and not history.meta.get("work") else "a leader"
-    )
-    return f"longest time without {missing}"
 
 
 def conclusion(judgement: dict[str, Any]) -> str:
@@ -97,6 +106,64 @@ def _outcome(judgement: dict[str, Any]) -> str:
             untested = f"{stall}, which may be why {untested}"
         return f"{untested[0].upper()}{untested[1:]}. {overlaps} {stale_writes.remedy(figures)}"
     return f"{overlaps} A stale write was tried and refused."
+
+
+def _ask_for_names(ops: list[Op], monitor: Monitor) -> None:
+    judgement = monitor.judgement
+    judgement.reasons.insert(
+        0,
+        f"the program reported several names, {work_names.described(monitor.names)}, and only"
+        " --app-work can say which work must go on; repeat the run with the proposed command",
+    )
+    judgement.notes.append(
+        "In that command, make sure that the leader's work comes first, and that it names each"
+        " permanent job or shard and none that is meant to end. A pattern is satisfied by any one"
+        " name that it matches."
+    )
+    judgement.proposed_options = [f"--app-work={it}" for it in work_names.proposed(ops, monitor)]
+
+
+def _unjudged(monitor: Monitor) -> list[str]:
+    """Sentences about the work that --app-work has left out of some checks."""
+    notes = []
+    others = [it for it in monitor.names if not any(monitor.matches(n, it) for n in monitor.named)]
+    if monitor.named and others:
+        notes.append(
+            f"No --app-work covered the work on {work_names.described(others)}, which was checked"
+            " only for overlaps and stale writes."
+        )
+    if not all(monitor.matches(monitor.fenced_name, it) for it in monitor.with_tokens):
+        notes.append(
+            f"Only the writes{on_name(monitor.fenced_name)} count for the test of fencing."
+        )
+    return notes
+
+
+def _check_aim(history: History, ops: list[Op], monitor: Monitor) -> None:
+    """Make the verdict unknown if the recorded run has omitted a test that a run with the new
+    --app-work would have made."""
+    recorded, gaps = history.meta[RECORDED_WORK], []
+    work = f"work{on_name(monitor.first_name)}"
+    if monitor.first_name not in recorded[:1]:
+        faults = {fault.name.partition(":")[0] for fault in history.faults}
+        spared = (name for name, hit in _HIT_OF_FAULT.items() if hit not in monitor.faults_at_work)
+        if missed := [name for name in spared if name in faults]:
+            gaps.append(f"no {listed(missed, 'or')} struck a copy at {work}")
+    copies = {op.process: op for op in ops if op.f in {"resume", "reconnect"}}
+    if idle := [client(op) for copy, op in copies.items() if monitor.must_lead_again(copy)]:
+        gaps.append(f"{listed(idle)} did not have to {work} again after a partition or pause")
+    if removals := [op.complete_ns for op in ops if op.f == "remove"]:
+        missing = [it for it in resumption.missing(monitor, removals[-1]) if it not in recorded]
+        if missing:
+            gaps.append(f"the run did not wait for the last copy to work on {some(missing)}")
+    if gaps:
+        _ask_for_rerun(monitor, listed(gaps))
+
+
+def _ask_for_rerun(monitor: Monitor, gap: str) -> None:
+    judgement = monitor.judgement
+    judgement.cannot_say(f"the run did not have this --app-work, so {gap}; repeat the run with it")
+    judgement.proposed_options = [f"--app-work={it}" for it in monitor.named]
 
 
 def _never_reported(names: list[str | None], works: list[Work]) -> str:
@@ -138,15 +205,28 @@ def _met_fault_elsewhere(history: History, works: list[Work]) -> bool:
 def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
     judgement = monitor.judgement
 
-    def accuse(rule: str, silence: str, works: list[Work], waited_s: float, *evidence: Op) -> None:
+    def accuse(rule: str, silence: str, name: str | None, waited_s: float, *evidence: Op) -> None:
+        works = monitor.works_on(name)
         until_ns = evidence[0].complete_ns
         stalled_s, stall = monitor.longest_stall(None, until_ns - int(waited_s * NS_PER_S))
-        if stalled_s > waited_s / 3:
+        recorded = history.meta.get(RECORDED_WORK, [name])
+        if name not in (recorded[:1] if rule == "no-campaign" else recorded):
+            _ask_for_rerun(monitor, f"it did not wait for work{on_name(name)}")
+        elif stalled_s > waited_s / 3:
             judgement.cannot_say(f"{stall}, which may be why {silence}")
-        elif not monitor.named and _may_have_run_out(history, works, until_ns):
+        elif name != monitor.first_name and _is_in_pattern(monitor, name):
+            judgement.cannot_say(
+                f"{silence}; either the program has stopped this work, or there was no more of it."
+                " Supply work for the whole run, and leave work that is meant to end out of"
+                " --app-work"
+            )
+        elif (name is None or monitor.is_pattern(name)) and _may_have_run_out(
+            history, works, until_ns
+        ):
+            advice = "name it with --app-work" if name is None else "the program has stopped it"
             judgement.cannot_say(
                 f"{silence}, but the last work had ended without a fault; {SUPPLY_WORK}. If this"
-                " work must never stop, name it with --app-work"
+                f" work must never stop, {advice}"
             )
         elif _may_be_resting(history, works, waited_s):
             judgement.cannot_say(f"{silence}; {WAIT_LONGER}")
@@ -175,7 +255,7 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
                 " and app-pause if a copy cannot work while the others are down"
             )
         else:
-            accuse("no-campaign", silence, works, idle.value, idle, *heals[-1:])
+            accuse("no-campaign", silence, monitor.first_name, idle.value, idle, *heals[-1:])
     elif healed is None or stop is None:
         judgement.cannot_say("the run ended before the program's recovery was tested")
     else:
@@ -183,7 +263,21 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
         since = f"in the {waited_s:.0f} s since the faults were healed"
         for name in monitor.silent(healed.complete_ns):
             works, silence = monitor.works_on(name), f"no copy had worked{on_name(name)} {since}"
-            accuse("no-leader", silence, works, waited_s, stop, healed, works[-1].begin)
+            accuse("no-leader", silence, name, waited_s, stop, healed, works[-1].begin)
+
+
+def _is_in_pattern(monitor: Monitor, name: str | None) -> bool:
+    """Whether ``name`` is a pattern of --app-work or matches one. Such names can come and go."""
+    return any(monitor.is_pattern(it) and monitor.matches(it, name) for it in monitor.named)
+
+
+def _meets_server_fault(history: History, time_ns: int) -> bool:
+    """Whether a fault on the servers can have affected a copy at this time."""
+    return any(
+        fault.start_ns <= time_ns <= fault.end_ns + _AFTERMATH_NS
+        for fault in history.faults
+        if not fault.name.startswith("app-")
+    )
 
 
 def _may_have_run_out(history: History, works: list[Work], until_ns: int) -> bool:
@@ -198,7 +292,7 @@ def _may_have_run_out(history: History, works: list[Work], until_ns: int) -> boo
         last is not None
         and last.end_ns < until_ns
         and last.hit_ns == FOREVER
-        and not resumption.meets_server_fault(history, last.end_ns, last.end_ns)
+        and not _meets_server_fault(history, last.end_ns)
     )
 
 
@@ -214,9 +308,7 @@ def _may_be_resting(history: History, works: list[Work], waited_s: float) -> boo
         soon_ns = work.begin.complete_ns - waited_s / 2 * NS_PER_S
         if earlier and earlier.starts == work.starts and earlier.end_ns > soon_ns:
             return False
-        if work.is_finished and not resumption.meets_server_fault(
-            history, work.end_ns, work.end_ns
-        ):
+        if work.is_finished and not _meets_server_fault(history, work.end_ns):
             resting[work.begin.process] = work
     return bool(resting)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Final
 
 from jepsen_lite.checkers.stale_writes import StaleWrites
@@ -25,6 +26,7 @@ STALL_MIN_S: Final = 1.0
 """The shortest stall that is recorded."""
 HITS: Final = frozenset({"kill", "terminate", "pause", "disconnect", "remove"})
 """The events with which the test interrupts a copy."""
+_WITH_TOKEN: Final = frozenset({"begin", "attempt", "effect", "refused", "failed"})
 _LEAVE_NS: Final = NS_PER_S
 """How long a copy may take to end its work after a failed write or a stall."""
 _ADVICE: Final = {
@@ -61,8 +63,6 @@ class Work:
     """The latest fault on the copy during this work."""
     hit_ns: int = FOREVER
     """When a fault first affected this work, or its copy was removed."""
-    writes: int = 0
-    """The number of accepted writes."""
     is_finished: bool = False
     """Whether the copy reported ``end`` and had no fault during this work."""
     attempt: Op | None = None
@@ -86,24 +86,35 @@ class Work:
 class Monitor:
     """Checks operations one at a time, so that a run can stop at its first violation.
 
-    ``named`` holds the names of --app-work. A copy *leads* while it works under the first of them,
-    or under any name if there are none.
+    ``named`` holds the names and patterns of --app-work. A copy *leads* while it works under the
+    first of them, or under the program's only name. With several names and no --app-work, the
+    faults still strike copies at work, but the run cannot be valid.
     """
 
     def __init__(self, named: Sequence[str] = ()) -> None:
         self.named = named
         self.first_name = named[0] if named else None
+        self.fenced_name = self.first_name
+        """What the test of fencing aims at: the first of ``named`` that has had a token."""
         self.judgement = Judgement("exclusive")
-        self.writes = StaleWrites(self.judgement, self.first_name)
+        self.writes = StaleWrites(self.judgement, lambda it: self.matches(self.fenced_name, it))
         self.works: list[Work] = []
+        self.names: dict[object, list[Work]] = {}
+        """All work so far, by its name."""
+        self.with_tokens: set[object] = set()
+        """The names under which a token was reported."""
         self.active: dict[tuple[object, object], Work] = {}
         """The work in progress, by (copy, name)."""
         self.idle: Op | None = None
         """The ``idle`` event of a copy that did not lead again although it had no rival."""
         self.removed: set[object] = set()
         """The copies that were killed for good, so that another had to lead."""
+        self.returned: set[object] = set()
+        """The copies that were reconnected or resumed, and have not been restarted since."""
         self.excused = 0
-        self.faults_at_work = 0
+        self.faults_at_work: set[str] = set()
+        """The events of ``HITS`` that have struck a leading copy."""
+        self._fenced: set[str] = set()
         self._ended: dict[tuple[object, object], Work] = {}
         self._disturbed: set[object] = set()
         self._starts: Counter[object] = Counter()
@@ -125,25 +136,52 @@ class Monitor:
             self._note_progress(work, op)
         else:
             self._check_outside(op)
+        if op.f in _WITH_TOKEN and op.value is not None and op.key not in self.with_tokens:
+            self.with_tokens.add(op.key)
+            self._fenced.update(it for it in self.named if self.matches(it, op.key))
+            fenced = (it for it in self.named if it in self._fenced)
+            self.fenced_name = next(fenced, self.first_name)
         self.writes.add(op)
+
+    @property
+    def needs_names(self) -> bool:
+        """Whether the program has reported several names, and --app-work was not given."""
+        return not self.named and len(self.names) > 1
+
+    def is_pattern(self, wanted: str | None) -> bool:
+        """Whether ``wanted`` can stand for several names. A reported name stands only for itself,
+        even if it contains a wildcard. None stands for any name."""
+        if wanted is None:
+            return self.needs_names
+        return wanted not in self.names and any(char in wanted for char in "*?[")
+
+    def matches(self, wanted: str | None, name: object) -> bool:
+        """Whether ``name`` is ``wanted`` or matches it as a pattern. None matches any name."""
+        if wanted is None or wanted == name:
+            return True
+        return self.is_pattern(wanted) and fnmatchcase(str(name), wanted)
 
     def of_copy(self, copy: object) -> list[Work]:
         return [work for work in self.active.values() if work.begin.process == copy]
 
-    def works_on(self, name: str | None) -> list[Work]:
-        """All work so far under ``name``. None stands for any name."""
-        return [work for work in self.works if name in (None, work.begin.key)]
+    def works_on(self, wanted: str | None) -> list[Work]:
+        """All work so far under a name or pattern. None stands for any name."""
+        return [work for work in self.works if self.matches(wanted, work.begin.key)]
 
     def leading(self, copy: object = None) -> list[Work]:
         """The work in progress with which ``copy`` leads. None stands for any copy."""
-        works = self.active.values() if copy is None else self.of_copy(copy)
-        return [work for work in works if self.first_name in (None, work.begin.key)]
+        return self._in_progress(self.first_name, copy)
+
+    def fenced(self, copy: object = None) -> list[Work]:
+        """The work in progress of ``copy`` that can test fencing. None stands for any copy."""
+        return self._in_progress(self.fenced_name, copy)
 
     def silent(self, since_ns: int = NEVER) -> list[str | None]:
-        """The names in ``named`` that have had no work since ``since_ns``. If ``named`` is empty,
-        the result is [None] if there has been no work under any name."""
-        names: Sequence[str | None] = self.named or [None]
-        return [it for it in names if all(work.end_ns < since_ns for work in self.works_on(it))]
+        """Those of ``named`` that have had no work since ``since_ns``. If ``named`` is empty, the
+        result is [None] if there has been no work at all."""
+        wanted: Sequence[str | None] = self.named or [None]
+        recent = {work.begin.key for work in self.works if work.end_ns >= since_ns}
+        return [it for it in wanted if not any(self.matches(it, name) for name in recent)]
 
     def must_lead_again(self, copy: object) -> bool:
         """Whether a copy was reconnected or resumed, has not begun to lead since, and does not
@@ -164,6 +202,10 @@ class Monitor:
         name = "jepsen-lite and its proxies" if who == HARNESS else who
         return seconds, f"the machine stalled {name} for {seconds:.1f} s"
 
+    def _in_progress(self, wanted: str | None, copy: object) -> list[Work]:
+        works = self.active.values() if copy is None else self.of_copy(copy)
+        return [work for work in works if self.matches(wanted, work.begin.key)]
+
     def _note_event(self, op: Op) -> None:
         works = self.of_copy(op.process)
         if op.f in HITS:
@@ -172,6 +214,7 @@ class Monitor:
             self._faults.pop(op.process, None)
         if op.f in {"resume", "reconnect"}:
             self._disturbed.add(op.process)
+            self.returned.add(op.process)
         if op.f == "pause":
             self._excused_until_ns[op.process] = FOREVER
         elif op.f == "resume":
@@ -185,6 +228,7 @@ class Monitor:
         elif op.f == "start":
             self._starts[op.process] += 1
         elif op.f == "exit":
+            self.returned.discard(op.process)
             for work in works:
                 self._end(work, op)
 
@@ -195,7 +239,8 @@ class Monitor:
             self.removed.add(op.process)
             return
         is_leader = bool(self.leading(op.process))
-        self.faults_at_work += is_leader
+        if is_leader:
+            self.faults_at_work.add(op.f)
         is_standby = op.f == "terminate" and not is_leader
         self._standby_stopped_ns = op.complete_ns if is_standby else FOREVER
         self._faults[op.process] = op.f
@@ -213,8 +258,9 @@ class Monitor:
                 other.successors.append(work)
                 self.excused += self._is_excused(other, work, op.complete_ns)
         self.works.append(work)
+        self.names.setdefault(op.key, []).append(work)
         self.active[op.process, op.key] = work
-        if self.first_name in (None, op.key):
+        if self.matches(self.first_name, op.key):
             self._disturbed.discard(op.process)
 
     def _note_progress(self, work: Work, op: Op) -> None:
@@ -227,7 +273,6 @@ class Monitor:
             work.attempt = op
         elif op.f == "effect":
             work.attempt, work.failed_ns = None, NEVER
-            work.writes += 1
         elif op.f in {"refused", "failed"}:
             # A failure with no ``attempt`` excuses nothing: how long the write took is unknown.
             work.failed_ns = op.complete_ns if work.attempt else NEVER
@@ -254,7 +299,7 @@ class Monitor:
                 )
         if not is_late or not work or key in self.active or not _is_about(op, work):
             return
-        later = next(each for each in reversed(self.works) if each.begin.key == op.key)
+        later = self.names[op.key][-1]
         is_concurrent = later.end_ns == FOREVER or op.f == "leftover"
         if later is not work and is_concurrent and work.starts == self._starts[op.process]:
             self._check_overlap(work, later, op)

@@ -8,7 +8,7 @@ the write also came after the test let the copy proceed.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from jepsen_lite.history import NEVER, Op
@@ -73,6 +73,10 @@ _UNTESTED: Final = {
         "no write was held back at its attempt",
         _REPORT_ATTEMPTS,
     ),
+    "names_with_token": _Obstacle(
+        "tokens were reported, but no write with a token in the work that the test aims at",
+        "report each write with its token, and name that work with --app-work",
+    ),
 }
 """Reasons why fencing was not tested, keyed by a counter in ``StaleWrites.figures``. The first
 reason with a nonzero counter is reported."""
@@ -80,22 +84,23 @@ _NO_TOKENS: Final = _Obstacle(
     "no write with a token was reported",
     "report each write with its token. If the program uses no tokens, omit --require-fencing",
 )
+_OPT_OUT: Final = "If the writes need no fencing, report no token."
 _MISSES: Final = {"slipped": "aims_slipped", "no-ptrace": "threads_not_held"}
 
 
 class StaleWrites:
     """Checks operations one at a time, and adds findings to ``judgement``.
 
-    Writes under every name are checked. If ``name`` is given, ``figures`` counts only those under
-    that name, because a refusal under another name does not show that this work is fenced.
+    Writes under every name are checked. ``figures`` counts only those under the names for which
+    ``is_aimed_at`` is true, because a refusal under another does not show that they are fenced.
     """
 
-    def __init__(self, judgement: Judgement, name: str | None) -> None:
+    def __init__(self, judgement: Judgement, is_aimed_at: Callable[[object], bool]) -> None:
         self.figures = Counter(dict.fromkeys(["stale_writes_refused", *_UNTESTED], 0))
         self.latest: dict[object, Op] = {}
         """The latest ``effect`` report (an accepted write), by the work's name."""
         self._judgement = judgement
-        self._name = name
+        self._is_aimed_at = is_aimed_at
         self._began_ns: dict[tuple[object, object, object], int] = {}
         self._records: dict[object, list[Op]] = {}
         """The accepted writes that set a new highest token, by the work's name."""
@@ -120,7 +125,7 @@ class StaleWrites:
         self._began_ns[op.process, op.key, op.value] = op.complete_ns
 
     def _check(self, op: Op) -> None:
-        figures = self.figures if self._name in (None, op.key) else Counter[str]()
+        figures = self.figures if self._is_aimed_at(op.key) else Counter[str]()
         if op.f == "attempt":
             figures["attempts_with_token"] += 1
         elif op.f == "proceed":
@@ -172,12 +177,15 @@ def may_be_due_to_stall(figures: Mapping[str, float]) -> bool:
 
 def remedy(figures: Mapping[str, float]) -> str:
     obstacle = _obstacle(figures)
+    steps = [f"To test fencing, {obstacle.remedy}.", obstacle.rare_causes]
     if may_be_due_to_stall(figures):
-        return (
-            "To test fencing, repeat the run with less load on the machine. If that does not help,"
-            f" {obstacle.remedy}."
-        )
-    return f"To test fencing, {obstacle.remedy}. {obstacle.rare_causes}".rstrip()
+        steps = [
+            "To test fencing, repeat the run with less load on the machine.",
+            f"If that does not help, {obstacle.remedy}.",
+        ]
+    if figures.get("names_with_token"):
+        steps.append(_OPT_OUT)
+    return " ".join(filter(None, steps))
 
 
 def _obstacle(figures: Mapping[str, float]) -> _Obstacle:

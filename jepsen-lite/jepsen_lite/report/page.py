@@ -15,7 +15,7 @@ from jepsen_lite.explanation import Explanation, explain
 from jepsen_lite.history import FOREVER, NS_PER_S, History
 from jepsen_lite.report import charts
 from jepsen_lite.report.stats import Span, Stats
-from jepsen_lite.terminal import escaped
+from jepsen_lite.terminal import command_line, escaped
 
 MEANING: Final = {
     "valid": ("Valid", "Every check listed below passed."),
@@ -90,11 +90,14 @@ def _verdict(
 ) -> str:
     verdict = str(result["verdict"])
     word, meaning = MEANING[verdict]
-    gap = _duration(stats.longest_gap_s), "longest gap between successes"
+    gap_s: float | None = stats.longest_gap_s
+    gap = "longest gap between successes"
     if app := next((j for j in result["judgements"] if j["checker"] == "exclusive"), None):
-        meaning = escape(exclusive.conclusion(app))
-        idle_s = app["figures"].get("longest_without_leader_s", stats.length_s)
-        gap = _duration(idle_s), exclusive.idle_label(history)
+        meaning = escape(escaped(exclusive.conclusion(app)))
+        if options := app.get("proposed_options"):
+            command = f"{history.meta.get('command', '')} {command_line(options)}".lstrip()
+            meaning += f"<br><code>{escape(escaped(command))}</code>"
+        gap_s, gap = app["figures"].get("longest_without_leader_s"), "longest time without a leader"
     lead = _violation(explanation) if explanation else f"<p>{meaning}</p>"
     if outputs := result.get("figures", {}).get("outputs"):
         links = ", ".join(f'<a href="{quote(name)}">{escape(name)}</a>' for name in outputs)
@@ -107,7 +110,7 @@ def _verdict(
         *((f"{count:,}", name) for name, count in counts.items()),
         (f"{stats.length_s:,.0f} s", "duration"),
         (f"{len(history.faults)}", "fault" if len(history.faults) == 1 else "faults"),
-        gap,
+        *([] if gap_s is None else [(_duration(gap_s), gap)]),
     )
     boxes = "".join(f"<div><b>{escape(big)}</b><span>{small}</span></div>" for big, small in tiles)
     return (

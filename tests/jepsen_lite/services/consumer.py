@@ -1,0 +1,33 @@
+"""Each copy campaigns, and fills and consumes a queue. "quitting" stops after a lost item."""
+
+import asyncio
+import sys
+
+from coord_client import ExclusiveWork, LeaderElection, WorkQueue, connect, errors, run
+
+
+async def consume_one(queue):
+    await queue.put(b"")
+    async with await queue.get() as job:
+        with ExclusiveWork(f"item-{job.id}"):
+            await job.wait_lost(timeout_s=8)
+        await job.ack()
+
+
+async def lead(leadership):
+    with ExclusiveWork("lead"):
+        await leadership.wait_lost()
+
+
+async def main(form):
+    async with connect(background=True) as client, asyncio.TaskGroup() as tasks:
+        tasks.create_task(LeaderElection(client, "/leader", "copy").run_forever(lead))
+        queue = WorkQueue(client, "/jobs")
+        while True:
+            try:
+                await consume_one(queue)
+            except errors.CoordError:
+                await asyncio.sleep(600 if form == "quitting" else 0.2)
+
+
+run(main(sys.argv[1]))
