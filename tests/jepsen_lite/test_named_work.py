@@ -274,7 +274,6 @@ def test_check_does_not_judge_what_the_run_did_not_test(tmp_path, capsys, record
     assert cli.parser().parse_args(shlex.split(output.splitlines()[-1])[2:]).app_work == ["lead"]
 
 
-@pytest.mark.needs("bash")
 def test_a_shell_reads_unprintable_words_of_the_command_unchanged():
     app = "a\n'\\\x1b7\u202e é"
     command = Settings("app", app=app).command()

@@ -1,5 +1,7 @@
 """Each copy campaigns, and fills and consumes a queue. "quitting" stops after a lost item."""
 
+from __future__ import annotations
+
 import asyncio
 import sys
 
