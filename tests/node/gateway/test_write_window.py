@@ -139,6 +139,18 @@ def test_a_flood_of_large_writes_stops_far_below_the_limit_and_other_clients_are
     assert not later.link.is_paused
 
 
+def test_a_flood_from_many_connections_stops_after_one_large_write_of_each(single):
+    """Each write is smaller than the window, and together they are far below the limit on input."""
+    modest, *floods = open_sessions(single, 201)
+    fill_window(single)
+
+    for peer in floods:
+        peer.send(put("/a", bytes(200_000)))
+    modest.send(MEDIUM, MEDIUM)
+
+    assert [it.link.is_paused for it in (floods[0], floods[-1], modest)] == [False, True, False]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("step_ms", [0, ONE_STEP])
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ session closes are exempt too, because the connection limit already bounds their
 
 The server keeps reading the sockets of queued connections, so that it answers their pings even if
 the disks pause. It stops reading a connection that adds to the queue while the queued requests
-exceed ``limits.input_bytes_max``.
+exceed ``limits.input_bytes_max``, or FLOOD_BYTES_MAX if that connection's part of them is large.
 
 There are also *hard limits* on the number and bytes of writes in flight, far above the window. When
 one is reached, a native client gets an error and retries. ZooKeeper's protocol has no such error,
@@ -47,10 +47,11 @@ LOST_IN_FLIGHT_MAX: Final = 16
 """LOST_BYTES_MAX and LOST_IN_FLIGHT_MAX limit the exempt writes of a closed connection. Such a
 connection cannot wait for the window, so its limits are higher than usual. This helps the server to
 propose the client's last writes and then its session close, which releases the session's locks."""
+MODEST_BYTES_MAX: Final = 64 * KIB
 FLOOD_BYTES_MAX: Final = 32 * MIB
-"""The limit on the queue's bytes that applies to a connection with more than WINDOW_BYTES queued.
-A flood of large writes would otherwise take all the memory that is allowed for input, and the
-server would stop reading the other clients."""
+"""The limit on the queue's bytes that applies to a connection with more than MODEST_BYTES_MAX
+queued. A flood of large writes would otherwise take all the memory that is allowed for input, and
+the server would stop reading the other clients."""
 _DELETE: Final = "delete znodes (`coord du` shows the largest)"
 
 
@@ -161,8 +162,8 @@ class Window:
         if size > counted:
             self._queue[conn] = size
             self._queued_bytes += size - counted
-            limit = FLOOD_BYTES_MAX if size > WINDOW_BYTES else self._input_bytes_max
-            if self._queued_bytes > limit:
+            is_flood = size > MODEST_BYTES_MAX and self._queued_bytes > FLOOD_BYTES_MAX
+            if is_flood or self._queued_bytes > self._input_bytes_max:
                 conn.stop_reading()
 
     def withdraw(self, conn: Connection) -> bool:
