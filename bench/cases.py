@@ -87,6 +87,8 @@ PYTHON_LOADS: Final = (
     Case("threads-16", "get and set, 16 threads on one client", systems=ON_ZOOKEEPERS_WIRE),
     Case("lock-1", "free lock", systems=ON_ZOOKEEPERS_WIRE),
     Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE),
+    Case("queue-1", "work queue, 1 consumer", systems=ON_ZOOKEEPERS_WIRE),
+    Case("queue-20", "work queue, 20 consumers", systems=ON_ZOOKEEPERS_WIRE),
 )
 """The blocking client on coord, and kazoo on ZooKeeper."""
 APPLICATION: Final = (ONE_SESSION, *PYTHON_LOADS)
@@ -203,7 +205,7 @@ METRICS: Final = (
     _delay("long-multi", "multi of 20,000 sets"),
     *(
         _rate(case.name, case.label, target)
-        for case, target in zip(APPLICATION, (1.5, 1.0, 1.2, 1.5), strict=True)
+        for case, target in zip(APPLICATION, (1.5, 1.0, 1.2, 1.5, 1.0, 1.0), strict=True)
     ),
     _rate("set-64x1", "set, 64 × 1", 1.5),
     _rate("set-256x1", "set, 256 × 1", 1.6),

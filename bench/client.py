@@ -2,7 +2,7 @@
 
 Both clusters have three servers and are warmed up with every case. The systems then take turns.
 A single client connects to a follower, as most clients do.
-For locks and for threads that share a client, run `python -m bench.run --case application`.
+For locks, queues and threads that share a client, run `python -m bench.run --case application`.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from coord_client import sync
 PORT: Final = 23_400
 VALUE: Final = b"x" * 100
 PIPELINED: Final = 500
+BACKLOG: Final = 100
 SESSION_TIMEOUT_S: Final = 40
 """Long enough that kazoo keeps its connection while it waits for a long command."""
 
@@ -49,6 +50,8 @@ APPLICATION: Final = {
     "threads-16": Case("16 threads on one client", "get and set", 1, 16),
     "lock-1": Case("free lock", "lock", 1),
     "lock-8": Case("lock, 8 contenders", "lock", 8),
+    "queue-1": Case("work queue, 1 consumer", "queue", 1),
+    "queue-20": Case("work queue, 20 consumers", "queue", 20),
 }
 """Measured by ``bench.run``, with this module's clients."""
 CASES: Final = (Case("get", "get", 1), Case("set", "set", 1))
@@ -83,6 +86,8 @@ def operation_of(client: Any, name: str, thread: int) -> Operation:
             client.create(path)
         calls = itertools.cycle([partial(client.set, path, VALUE), partial(client.get, path)])
         return lambda: next(calls)()  # noqa: PLW0108 - each call takes the next operation
+    if name == "queue":
+        return _job_of(client)
     lock = client.Lock("/lock") if isinstance(client, KazooClient) else client.lock("/lock")
 
     def acquire_and_release() -> None:
@@ -90,6 +95,24 @@ def operation_of(client: Any, name: str, thread: int) -> Operation:
             pass
 
     return acquire_and_release
+
+
+def _job_of(client: Any) -> Operation:
+    """Take a job, acknowledge it and put a new one, so that the queue keeps its length."""
+    is_kazoo = isinstance(client, KazooClient)
+    queue = client.LockingQueue("/queue") if is_kazoo else client.work_queue("/queue")
+    if not client.exists("/queue"):
+        queue.put_all([VALUE] * BACKLOG)
+
+    def replace_job() -> None:
+        job = queue.get()
+        if not is_kazoo:
+            job.ack()
+        elif not queue.consume():
+            raise ServersError("kazoo lost the lock of a job")
+        queue.put(VALUE)
+
+    return replace_job
 
 
 def measure(servers: Servers, case: Case, seconds: float) -> float:

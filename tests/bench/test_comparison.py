@@ -284,6 +284,8 @@ def test_metrics_have_the_expected_performance_targets() -> None:
         "threads-16.ops_s": 1.0,
         "lock-1.ops_s": 1.2,
         "lock-8.ops_s": 1.5,
+        "queue-1.ops_s": 1.0,
+        "queue-20.ops_s": 1.0,
         "set-64x1.ops_s": 1.5,
         "set-256x1.ops_s": 1.6,
         "set-16x16.ops_s": 2.2,
