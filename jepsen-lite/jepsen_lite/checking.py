@@ -82,23 +82,15 @@ def _set_work(history: History, names: list[str]) -> None:
         history.meta[RECORDED_WORK] = recorded
 
 
-def _next_commands(
-    options: argparse.Namespace, history: History, judgements: list[Judgement]
-) -> dict[str, str]:
-    """The commands that apply the checkers' proposed options, by their labels."""
+def _rerun(history: History, judgements: list[Judgement]) -> str | None:
+    """The recorded command with the options that the checkers propose, if they propose any."""
     proposed = [option for it in judgements for option in it.proposed_options]
-    commands = {}
-    if proposed and not options.app_work:
-        given = [f"--model={history.model}"] if options.model else []
-        given += [f"--format={options.format}"] if "--format" in options.given else []
-        words = ["jepsen-lite", "check", str(options.file.absolute()), *given, *proposed]
-        commands["check"] = command_line(words)
-    command = history.meta.get("command")
-    if proposed and isinstance(command, str):
-        for name in history.meta.get(RECORDED_WORK, ()):
-            command = command.replace(f" {command_line([f'--app-work={name}'])} ", " ", 1)
-        commands["rerun"] = f"{command} {command_line(proposed)}"
-    return commands
+    if not proposed:
+        return None
+    command = str(history.meta.get("command", "jepsen-lite run"))
+    for name in history.meta.get(RECORDED_WORK, ()):
+        command = command.replace(f" {command_line([f'--app-work={name}'])} ", " ", 1)
+    return f"{command} {command_line(proposed)}"
 
 
 def read(path: Path, form: str) -> History:
@@ -155,19 +147,20 @@ def run(options: argparse.Namespace) -> int:
     records = [judgement.to_json() for judgement in judgements]
     explanation = explain(history, records)
     initial = initial_value.suggest(history, judgements, check)
-    commands = _next_commands(options, history, judgements)
+    rerun = _rerun(history, judgements)
     if options.json:
         record = {
             "verdict": verdict.value,
             "explanation": explanation and explanation.sentence,
             "suggested_initial": initial and json.loads(initial),
             "judgements": records,
-            **commands,
+            "rerun": rerun,
         }
         sys.stdout.write(json.dumps(record) + "\n")
     else:
         sys.stdout.write(format_verdict(verdict, judgements, explanation))
-        sys.stdout.writelines(f"{label}: {escaped(it)}\n" for label, it in commands.items())
+        if rerun:
+            sys.stdout.write(f"rerun: {escaped(rerun)}\n")
         if initial:
             sys.stdout.write(
                 f"The history is valid if every register starts at {initial}."
@@ -182,14 +175,15 @@ def format_verdict(
     lines = [verdict.value.upper()]
     if explanation:
         lines += [explanation.sentence, *explanation.timeline()]
-    elif verdict is Verdict.VALID:
-        lines += [conclusion(it.to_json()) for it in judgements if it.checker == "exclusive"]
+    else:
+        apps = (it for it in judgements if it.checker == "exclusive" and it.verdict is verdict)
+        lines += [conclusion(it.to_json()) for it in apps]
+    said = " ".join(lines).lower()
     for judgement in judgements:
         figures = ", ".join(f"{value:,} {name}" for name, value in judgement.figures.items())
         lines.append(f"  {judgement.checker}: {judgement.summary}{figures and f' ({figures})'}")
-        lines += [f"    inconclusive: {reason}" for reason in judgement.reasons]
-        if verdict is not Verdict.VALID:  # The conclusion of a valid history includes the notes.
-            lines += [f"    {note}" for note in judgement.notes]
+        lines += [f"    inconclusive: {it}" for it in judgement.reasons if it.lower() not in said]
+        lines += [f"    {it}" for it in judgement.notes if it.lower() not in said]
     if sum(judgement.found for judgement in judgements) > 1:
         lines.append("Use --json to list the other violations.")
     return "\n".join(map(escaped, lines)) + "\n"

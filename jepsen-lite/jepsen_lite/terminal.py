@@ -21,13 +21,14 @@ def command_line(words: Iterable[str]) -> str:
 
 
 def _quoted(word: str) -> str:
+    """Quote with printf, because dash does not know $'…'. The shell drops trailing newlines."""
     chars = (
         char
-        if char.isprintable() and char not in "\\'"
-        else "".join(f"\\{byte:03o}" for byte in os.fsencode(char))
+        if char.isprintable() and char not in "\\'!"
+        else "".join(f"\\0{byte:03o}" for byte in os.fsencode(char))
         for char in word
     )
-    return f"$'{''.join(chars)}'"
+    return f"\"$(printf %b '{''.join(chars)}')\""
 
 
 def write(stream: TextIO, text: str) -> None:

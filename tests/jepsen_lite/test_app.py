@@ -306,7 +306,8 @@ def test_several_names_without_app_work_get_a_warning_and_a_command(run, tmp_pat
     assert re.match("UNKNOWN: .*several names", output), output
     assert output.count("warning: this run cannot be valid") == 1
     (rerun,) = re.findall("^rerun: (.*)", output, re.MULTILINE)
-    assert set(cli.parser().parse_args(shlex.split(rerun)[1:]).app_work) == {"report", "clean up"}
+    proposed = cli.parser().parse_args(shlex.split(rerun)[1:]).app_work
+    assert set(proposed) == {"report*", "clean up*"}
     (result,) = tmp_path.glob("*/result.json")
     assert json.loads(result.read_text())["rerun"] == rerun
     assert html.escape(rerun) in result.with_name("report.html").read_text()
@@ -316,7 +317,7 @@ def test_several_names_without_app_work_get_a_warning_and_a_command(run, tmp_pat
     ("form", "expected"),
     [
         ("correct", "VALID: "),
-        ("quitting", '(INVALID|UNKNOWN): .*had not worked on "item-\\*" again since it was cut'),
+        ("quitting", 'UNKNOWN: .*had not worked on "item-\\*" again since it was cut'),
     ],
 )
 def test_a_consumer_must_work_again_after_a_partition_if_its_pattern_is_first(run, form, expected):

@@ -145,11 +145,12 @@ def test_the_time_without_a_leader_is_not_given_if_the_leader_is_not_known():
         ("outage, b end i2", False),
     ],
 )
-def test_silence_is_unknown_if_the_last_work_ended_without_a_fault(last, is_drained, ending, named):
+def test_silence_is_unknown_for_a_pattern_or_a_drained_queue(last, is_drained, ending, named):
     """Correct workers that had finished every item were told to campaign again."""
     result = judged(f"{ITEMS}, {last}, {ending}", *named)
-    assert result.startswith("unknown" if is_drained else "invalid")
-    assert ("supply work for the whole run" in result) is is_drained
+    is_unknown = is_drained or bool(named)
+    assert result.startswith("unknown" if is_unknown else "invalid")
+    assert ("supply work for the whole run" in result) is is_unknown
 
 
 def test_named_work_must_not_run_out():
@@ -205,19 +206,32 @@ def service(items, shards=("shard-1", "shard-2"), later="t start"):
 @pytest.mark.parametrize(
     ("events", "proposed"),
     [
-        (service(f"item-{n}" for n in range(500)), "plan shard-1 shard-2 shard-* item-*"),
-        (service(["migrate"], later="b end shard-1"), "plan shard-2 shard-*"),
-        (service(["migrate"], later="b end shard-1, b begin shard-3"), "plan shard-*"),
-        (service(["migrate"], later="b kill, b exit"), "plan shard-*"),
-        (service(["p1", "p2"], ["eu"]), "eu plan p[0-9]*"),
-        (service(["3fa85f64", "c9bf9e57"], []), "plan [0-9]*"),
-        (service(["a[\x1b-1", "a[\x1b-2"], ["x\x9b*"]), "plan x?[*] a[[]?-*"),
+        (service(f"item-{n}" for n in range(500)), "plan* shard-1 shard-2 shard-* item-*"),
+        (service(["migrate"], later="b end shard-1"), "plan* shard-2 shard-*"),
+        (service(["migrate"], later="b end shard-1, b begin shard-3"), "plan* shard-*"),
+        (service(["migrate"], later="b kill, b exit"), "plan* shard-*"),
+        (service(["migrate"], [], later="b end plan"), "plan*"),
+        (service(["plan1", "plan2"], ["eu"]), "eu* pla[n] plan[0-9]*"),
+        (service(["3fa85f64", "c9bf9e57"], []), "plan* [0-9]*"),
+        (service(["a[\x1b-1", "a[\x1b-2"], ["x\x9b*"]), "plan* x?[*]* a[[]?-*"),
     ],
-    ids=["stable", "removed", "rotating", "dead", "shared-prefix", "ids", "unprintable"],
+    ids=["stable", "removed", "rotating", "dead", "periodic", "prefix", "ids", "unprintable"],
 )
 def test_the_proposal_names_permanent_work_and_has_patterns_for_the_rest(events, proposed):
     options = exclusive.check(history_of(events)).proposed_options
     assert options == [f"--app-work={it}" for it in proposed.split()]
+
+
+@pytest.mark.parametrize("names", ["acme", "acme globex", "zone lead", "shard-1 shard-2"])
+@pytest.mark.parametrize("ending", [LONG_END, f"{ALONE}, a idle 30, t stop"])
+def test_work_that_is_meant_to_end_is_not_invalid_with_the_proposal(names, ending):
+    """The work lasts for the whole first run. In the second, it is withdrawn during a fault."""
+    a, b = (", ".join(f"{copy} begin {name}" for name in names.split()) for copy in "ab")
+    first = f"{a}, a kill, a exit, {b}, b begin once, b end once, {END}"
+    options = exclusive.check(history_of(first)).proposed_options
+    second = f"{a}, a kill, a exit, b begin once, {ending}"
+    assert judged(second, *(it.partition("=")[2] for it in options)).startswith("unknown")
+    assert judged(second, *names.split()).startswith("invalid")
 
 
 def saved(directory, events, *named):
@@ -247,14 +261,30 @@ def test_check_takes_the_names_from_the_history(tmp_path, capsys, named, status,
     assert output.replace("\n", "").isprintable()
 
 
-def test_check_proposes_commands_in_text_and_json(tmp_path, capsys):
+def test_check_proposes_a_command_in_text_and_json(tmp_path, capsys):
     path = saved(tmp_path, service(["i$1", "i$2"], later="b begin i$3"))
     assert cli.main(["check", path, "--json"]) == 3
     result = json.loads(capsys.readouterr().out)
     assert cli.main(["check", path]) == 3
-    assert f"check: {result['check']}\nrerun: {result['rerun']}\n" in capsys.readouterr().out
+    assert f"\nrerun: {result['rerun']}\n" in capsys.readouterr().out
     assert result["rerun"].endswith(" '--app-work=i$*'")
-    assert cli.main(shlex.split(result["check"])[1:]) == 0
+    options = [it for it in shlex.split(result["rerun"]) if it.startswith("--app-work")]
+    assert cli.main(["check", path, *options]) == 0
+
+
+def test_check_says_how_to_test_fencing(tmp_path, capsys):
+    events = f"a begin x 1, a attempt x 1, a effect x 1, a kill, a exit, b begin x 2, {END}"
+    assert cli.main(["check", saved(tmp_path, events)]) == 3
+    assert "add app-pause to --faults" in capsys.readouterr().out
+
+
+def test_check_needs_a_copy_that_was_left_alone_with_all_the_work(tmp_path, capsys):
+    """Copy a leads again, and copy c hides whether a would also take a shard."""
+    events = f"{TAKEOVER}, b kill, b exit, a begin lead, c begin shard, {END}"
+    path = saved(tmp_path, events, "lead")
+    assert cli.main(["check", path]) == 0
+    assert cli.main(["check", path, "--app-work=lead", "--app-work=shard"]) == 3
+    assert "all the work alone" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("recorded", [[], ["shard"]])
@@ -274,11 +304,12 @@ def test_check_does_not_judge_what_the_run_did_not_test(tmp_path, capsys, record
     assert cli.parser().parse_args(shlex.split(output.splitlines()[-1])[2:]).app_work == ["lead"]
 
 
-def test_a_shell_reads_unprintable_words_of_the_command_unchanged():
-    app = "a\n'\\\x1b7\u202e é"
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+def test_a_shell_reads_unprintable_words_of_the_command_unchanged(shell):
+    app = "-a %s $x `y`! \"\n'\\\x1b7\u202e é"
     command = Settings("app", app=app).command()
     assert command.isprintable()
-    words = subprocess.check_output(["bash", "-c", f"printf '%s\\0' {command}"])
+    words = subprocess.check_output([shell, "-c", f"printf '%s\\0' {command}"])
     assert app.encode() in words.split(b"\0")
 
 

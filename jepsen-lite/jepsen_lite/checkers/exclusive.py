@@ -118,7 +118,8 @@ def _ask_for_names(ops: list[Op], monitor: Monitor) -> None:
     judgement.notes.append(
         "In that command, make sure that the leader's work comes first, and that it names each"
         " permanent job or shard and none that is meant to end. A pattern is satisfied by any one"
-        " name that it matches."
+        " name that it matches. Work that stops makes the run unknown if a pattern covers it, and"
+        " invalid if it is only given by its exact name."
     )
     judgement.proposed_options = [f"--app-work={it}" for it in work_names.proposed(ops, monitor)]
 
@@ -156,6 +157,8 @@ def _check_aim(history: History, ops: list[Op], monitor: Monitor) -> None:
         missing = [it for it in resumption.missing(monitor, removals[-1]) if it not in recorded]
         if missing:
             gaps.append(f"the run did not wait for the last copy to work on {some(missing)}")
+    elif monitor.returned and len(monitor.named) > 1 and len(recorded) < 2:
+        gaps.append("no copy had to do all the work alone after a partition or pause")
     if gaps:
         _ask_for_rerun(monitor, listed(gaps))
 
@@ -214,19 +217,16 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
             _ask_for_rerun(monitor, f"it did not wait for work{on_name(name)}")
         elif stalled_s > waited_s / 3:
             judgement.cannot_say(f"{stall}, which may be why {silence}")
-        elif name != monitor.first_name and _is_in_pattern(monitor, name):
+        elif _is_in_pattern(monitor, name):
             judgement.cannot_say(
                 f"{silence}; either the program has stopped this work, or there was no more of it."
-                " Supply work for the whole run, and leave work that is meant to end out of"
-                " --app-work"
+                " Check that each copy takes it up again after a lost session, supply work for the"
+                " whole run, and leave work that is meant to end out of --app-work"
             )
-        elif (name is None or monitor.is_pattern(name)) and _may_have_run_out(
-            history, works, until_ns
-        ):
-            advice = "name it with --app-work" if name is None else "the program has stopped it"
+        elif name is None and _may_have_run_out(history, works, until_ns):
             judgement.cannot_say(
                 f"{silence}, but the last work had ended without a fault; {SUPPLY_WORK}. If this"
-                f" work must never stop, {advice}"
+                " work must never stop, name it with --app-work"
             )
         elif _may_be_resting(history, works, waited_s):
             judgement.cannot_say(f"{silence}; {WAIT_LONGER}")
@@ -267,7 +267,8 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
 
 
 def _is_in_pattern(monitor: Monitor, name: str | None) -> bool:
-    """Whether ``name`` is a pattern of --app-work or matches one. Such names can come and go."""
+    """Whether ``name`` is a pattern of --app-work or matches one. Such work may be meant to end,
+    so its absence proves no violation."""
     return any(monitor.is_pattern(it) and monitor.matches(it, name) for it in monitor.named)
 
 

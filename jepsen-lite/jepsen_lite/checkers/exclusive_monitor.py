@@ -148,11 +148,9 @@ class Monitor:
         """Whether the program has reported several names, and --app-work was not given."""
         return not self.named and len(self.names) > 1
 
-    def is_pattern(self, wanted: str | None) -> bool:
+    def is_pattern(self, wanted: str) -> bool:
         """Whether ``wanted`` can stand for several names. A reported name stands only for itself,
-        even if it contains a wildcard. None stands for any name."""
-        if wanted is None:
-            return self.needs_names
+        even if it contains a wildcard."""
         return wanted not in self.names and any(char in wanted for char in "*?[")
 
     def matches(self, wanted: str | None, name: object) -> bool:

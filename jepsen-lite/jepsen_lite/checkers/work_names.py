@@ -1,6 +1,7 @@
 """Lists the names that a program has reported, and proposes values of ``--app-work`` for them.
 
-The proposal is advice for the user. No verdict depends on it.
+The proposal is a guess, so each of its values is a pattern or matches one. A wrong guess then makes
+the repeated run unknown, and never invalid.
 """
 
 from __future__ import annotations
@@ -40,26 +41,27 @@ def proposed(ops: list[Op], monitor: Monitor) -> list[str]:
     """Propose the names that lasted for the whole run, with the likeliest leader first, and then a
     pattern for each group of similar names."""
     works = {str(name): each for name, each in monitor.names.items()}
-    first_fault_ns = next((op.complete_ns for op in ops if op.f in HITS), FOREVER)
-    healed_ns = next((op.complete_ns for op in ops if op.f == "healed"), ops[-1].complete_ns)
+    hits_ns = [op.complete_ns for op in ops if op.f in HITS - {"remove"}] or [ops[-1].complete_ns]
     ranked: list[tuple[int, int, str]] = []
     patterns = []
     for pattern, members in _groups(works).items():
-        early = [it for it in members if works[it][0].begin.complete_ns < first_fault_ns]
+        early = [it for it in members if works[it][0].begin.complete_ns < hits_ns[0]]
         if len(members) == 1:
             # Work that a fault ended for good may be that of a leader that was never replaced.
             *earlier, last = works[members[0]]
-            has_lasted = last.end_ns > healed_ns or last.hit_ns != FOREVER
-            lasting = members if has_lasted and (early or earlier) else []
-        else:
-            patterns.append(pattern)
-            lasting = [it for it in early if _is_permanent(works[it])]
-            is_rotating = len(early) < len(members) and 2 * len(lasting) <= len(early)
-            lasting = [] if is_rotating else lasting[:_PROPOSED_MAX]
-        # Unlike a shard, a leadership does not move when a copy joins.
-        ranked += [(len(members), len(works[it]), it) for it in lasting]
-    names = [it if it.isprintable() else _escaped(it) for *_, it in sorted(ranked)]
-    return list(dict.fromkeys([*names, *patterns])) or ["*"]
+            has_lasted = last.end_ns > hits_ns[-1] or last.hit_ns != FOREVER
+            if has_lasted and (early or earlier):
+                ranked.append((1, len(earlier), _pattern_of_name(members[0], works)))
+            continue
+        patterns.append(pattern)
+        lasting = [it for it in early if _is_permanent(works[it]) and fnmatchcase(it, pattern)]
+        is_rotating = len(early) < len(members) and 2 * len(lasting) <= len(early)
+        if not is_rotating:
+            ranked += [
+                (len(members), len(works[it]), _escaped(it)) for it in lasting[:_PROPOSED_MAX]
+            ]
+    # The name that was begun least often comes first: a leadership does not move when a copy joins.
+    return list(dict.fromkeys([*(it for *_, it in sorted(ranked)), *patterns])) or ["*"]
 
 
 def _is_permanent(works: list[Work]) -> bool:
@@ -92,6 +94,13 @@ def _pattern(prefix: str, members: list[str], every: list[str]) -> str:
         if matched and matched <= own:
             return pattern
     return patterns[0]
+
+
+def _pattern_of_name(name: str, every: Iterable[str]) -> str:
+    """A pattern that matches ``name`` and avoids the longer names that start with it."""
+    if name[-1:].isalnum() and any(it != name and it.startswith(name) for it in every):
+        return f"{_escaped(name[:-1])}[{name[-1]}]"
+    return f"{_escaped(name)}*"
 
 
 def _escaped(text: str) -> str:
