@@ -220,6 +220,7 @@ def mirror_group() -> None:
     help="Copy the parent's ACL exactly for a caller who has not logged in, even if later passes"
     " cannot update the new znodes.",
 )
+@click.option("--hidden", is_flag=True, help="Also create znodes for names that start with a dot.")
 @_options
 def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     r"""Copy the files in DIR to znodes below PATH.
@@ -228,6 +229,9 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     transaction. If any file is too large for a znode, nothing is written. A symbolic link is
     followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
     files that a pod sees. Empty directories, special files and permissions are not copied.
+
+    Hidden entries, such as .env or .git, can hold secrets. If one has no znode yet, nothing is
+    written unless you pass --hidden or leave it out with --exclude.
 
     New znodes copy their parent's ACL, and you get any permission that you lack, except admin.
 

@@ -31,6 +31,7 @@ _SCANS_MAX: Final = 3
 class Options:
     delete: bool = False
     exclude: tuple[str, ...] = ()
+    hidden: bool = False
     in_place: bool = False
     backup: bool = False
     owner: Owner | None = None

@@ -103,6 +103,17 @@ def check_patterns(
         )
 
 
+def check_hidden(plan: Plan) -> None:
+    """Refuse a push that creates a znode for a hidden entry. Entries such as .env and .git often
+    hold secrets, and a listing of the directory does not show them."""
+    created = (step.name for step in plan.steps if step.action == "create")
+    if hidden := [name[1:] for name in created if name_of(name).startswith(".")]:
+        plan.problems.append(
+            f"hidden entries can hold secrets, so nothing was copied: {', '.join(hidden)}; leave"
+            " them out with --exclude '.*', or copy them with --hidden"
+        )
+
+
 def _starts_with(parts: list[str], pattern: list[str]) -> bool:
     if not pattern or not parts:
         return not pattern

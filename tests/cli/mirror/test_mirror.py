@@ -39,7 +39,7 @@ def client(coord_cluster, tmp_path, monkeypatch):
 def test_push_and_pull_round_trip_the_files_and_reload_only_after_changes(client):
     files = {"a": b"\xff\r\n", "d/é x": b"2", "d/.empty": b""}
     write("in", files)
-    for line in ("push in /deep/m", "pull /deep/m out"):
+    for line in ("push in /deep/m --hidden", "pull /deep/m out"):
         planned = once(line, "--dry-run", "--json", "--reload", "exit 9").stdout.splitlines()
         done = once(line, "--reload", "echo x >> reloads").stdout.splitlines()
         assert done == [f"created {json.loads(each)['path']}" for each in planned]
@@ -53,6 +53,20 @@ def test_push_and_pull_round_trip_the_files_and_reload_only_after_changes(client
         once("pull /deep/m out", "--reload", "exit 9", code=9)
         assert reader.read() == files["a"]
     assert (read("out")["a"], Path("out/a").stat().st_mode & 0o777) == (b"new", 0o750)
+
+
+@pytest.mark.slow
+def test_push_creates_hidden_entries_only_on_request(client):
+    """A hidden file that already has a znode is kept up to date without the option."""
+    write("in", {"a": b"1", ".git/config": b"token", "d/.env": b"password"})
+    assert ".git, d/.env;" in once("push in /m", code=1).stderr
+    assert client.exists("/m") is None
+    once("push in /m --exclude .*")
+    assert client.children("/m") == ["a"]
+    once("push in /m --hidden --exclude .git")
+    write("in", {"d/.env": b"new"})
+    once("push in /m --exclude .git")
+    assert (client.children("/m"), client.get("/m/d/.env").data) == (["a", "d"], b"new")
 
 
 @pytest.mark.slow
