@@ -48,11 +48,15 @@ class _Mirror:
     _needs_reload: bool = False
     _warned: set[str] = field(default_factory=set)
     _unreadable: list[str] = field(default_factory=list)
+    _hidden: list[str] = field(default_factory=list)
 
     async def run_once(self) -> int:
         """Copy the changes once. Return the exit code of the reload command, or 0. If that is 0 and
-        a znode was unreadable, raise NoAuthError."""
+        a znode was unreadable or a hidden entry was skipped, raise a CoordError."""
         code = await self._pass()
+        if code == exits.OK and self._hidden:
+            names = listed(self._hidden, len(self._hidden))
+            raise BadArgumentsError(f"hidden entries were not copied: {names}")
         if code == exits.OK and self._unreadable:
             paths = listed(self._unreadable, len(self._unreadable))
             raise NoAuthError(f"the copy is incomplete: cannot read {paths}")
@@ -94,11 +98,16 @@ class _Mirror:
         plan = await self.transfer.prepare()
         if plan.problems:
             raise BadArgumentsError("; ".join(plan.problems))
-        self._unreadable = plan.unreadable
+        self._unreadable, self._hidden = plan.unreadable, plan.hidden
         warnings = plan.warnings + [
             f"skipping {path}: permission denied, so its local copy stays as it is; grant READ on"
             " it, or leave it out with --exclude"
             for path in plan.unreadable
+        ]
+        warnings += [
+            f"skipping {name}: a hidden entry can hold secrets; copy it with --hidden, or leave it"
+            " out with --exclude '.*'"
+            for name in plan.hidden
         ]
         for warning in warnings:
             if warning not in self._warned:
@@ -230,8 +239,8 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
     files that a pod sees. Empty directories, special files and permissions are not copied.
 
-    Hidden entries, such as .env or .git, can hold secrets. If one has no znode yet, nothing is
-    written unless you pass --hidden or leave it out with --exclude.
+    Hidden entries, such as .env or .git, can hold secrets. Without --hidden, one that has no znode
+    yet is named and skipped, and --once then fails.
 
     New znodes copy their parent's ACL, and you get any permission that you lack, except admin.
 

@@ -52,6 +52,8 @@ class Plan:
     warnings: list[str] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
     """The paths of the znodes that cannot be copied. The steps copy the others."""
+    hidden: list[str] = field(default_factory=list)
+    """The hidden entries that have no znode, and do not get one."""
 
 
 def below(root: str, name: str) -> str:
@@ -103,15 +105,14 @@ def check_patterns(
         )
 
 
-def check_hidden(plan: Plan) -> None:
-    """Refuse a push that creates a znode for a hidden entry. Entries such as .env and .git often
-    hold secrets, and a listing of the directory does not show them."""
+def leave_out_hidden(plan: Plan) -> None:
+    """Remove the steps of a push that create a znode for a hidden entry, or below one. Entries such
+    as .env and .git often hold secrets, and a listing of the directory does not show them."""
     created = (step.name for step in plan.steps if step.action == "create")
-    if hidden := [name[1:] for name in created if name_of(name).startswith(".")]:
-        plan.problems.append(
-            f"hidden entries can hold secrets, so nothing was copied: {', '.join(hidden)}; leave"
-            " them out with --exclude '.*', or copy them with --hidden"
-        )
+    hidden = {name for name in created if name_of(name).startswith(".")}
+    if hidden:
+        plan.hidden = sorted(name[1:] for name in hidden if not hidden & _ancestors([name]))
+        plan.steps = [it for it in plan.steps if not hidden & {it.name, *_ancestors([it.name])}]
 
 
 def _starts_with(parts: list[str], pattern: list[str]) -> bool:

@@ -223,7 +223,7 @@ class Push(Transfer):
             delete=self._options.delete,
         )
         if not self._options.hidden:
-            plan.check_hidden(made)
+            plan.leave_out_hidden(made)
         return self._checked(made, [*znodes, *self._files])
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:

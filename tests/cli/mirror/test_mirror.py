@@ -59,10 +59,9 @@ def test_push_and_pull_round_trip_the_files_and_reload_only_after_changes(client
 def test_push_creates_hidden_entries_only_on_request(client):
     """A hidden file that already has a znode is kept up to date without the option."""
     write("in", {"a": b"1", ".git/config": b"token", "d/.env": b"password"})
-    assert ".git, d/.env;" in once("push in /m", code=1).stderr
-    assert client.exists("/m") is None
+    assert "not copied: .git and d/.env" in once("push in /m", code=1).stderr
+    assert (client.children("/m"), client.children("/m/d")) == (["a", "d"], [])
     once("push in /m --exclude .*")
-    assert client.children("/m") == ["a"]
     once("push in /m --hidden --exclude .git")
     write("in", {"d/.env": b"new"})
     once("push in /m --exclude .git")
