@@ -291,29 +291,31 @@ class _Translator:
         return ""
 
     def _http(self, client: Address, servers: dict[int, Server], myid: int) -> None:
-        """Configure the HTTP listener. Unlike the AdminServer, it gives access to the znodes, so by
-        default it binds to the same host as the client port."""
+        """Configure the HTTP listener. Unlike the AdminServer, it gives access to the znodes, so it
+        binds to loopback: a firewall may admit more hosts to this port than to the client port."""
         if not self._zoo.switch("admin.enableServer", default=True):
             return
         own, host = servers[myid], client.host
         if self._zoo.text("admin.serverAddress"):
             host = self._host("admin.serverAddress") or self._wildcard(own)
         port = self._zoo.port("admin.serverPort", _ADMIN_PORT)
-        if reason := self._why_no_http(Address(host, port), servers, myid):
+        wanted = Address(host, port)
+        address = wanted if is_loopback(str(wanted)) else Address(_LOOPBACK, port)
+        if reason := self._why_no_http(address, servers, myid):
             self._notes.append(
                 f"HTTP is off, because {reason}: for /commands, /metrics and the web UI, set"
                 " node.http to an address with a free port"
             )
             return
-        address = str(Address(host, port))
-        self._settings["node.http"] = address
+        self._settings["node.http"] = str(address)
         names = {host, own.peer.host, self._local.host} - {"", "localhost"}
         if known := sorted(name for name in names if ip_of(name) is None):
             self._settings["node.http_names"] = known
-        if not is_loopback(address):
+        if address != wanted:
             self._notes.append(
-                f"{address} serves the web UI and the HTTP API, which can change data, as well as"
-                " /commands: restrict it like the client port"
+                f"HTTP listens only on {address}, because it can also read and change znodes. For"
+                " probes and Prometheus on other hosts, restrict the port like the client port,"
+                f' and set http = "{wanted}" under [node]'
             )
 
     # --- TLS ------------------------------------------------------------------------------------

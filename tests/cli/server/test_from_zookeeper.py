@@ -65,7 +65,7 @@ def test_an_ensemble_is_translated(tmp_path):
     assert tomllib.loads((tmp_path / "etc/coord.toml").read_text()) == {
         "node": {
             "id": 2, "dir": directory, "client": "0.0.0.0:2181", "peer": "b.example:2888",
-            "http": "0.0.0.0:8080", "http_names": ["b.example"],
+            "http": "127.0.0.1:8080", "http_names": ["b.example"],
             "advertise_client": "b.example:2181", "advertise_peer": "b.example:2888",
         },
         "cluster": {"initial": ["1=a.example:2888", "2=b.example:2888", "3=c.example:2888"]},
@@ -144,9 +144,9 @@ def test_server_lines_in_a_dynamic_file(tmp_path, line, peer, client, advertised
          {"node.client": "[::1]:2181", "node.http": "[::1]:8080",
           "zookeeper.publish_addresses": False}),
         ("admin.serverPort=9090", [],
-         {"node.http": "0.0.0.0:9090", "node.http_names": ["b.example"]}),
-        ("server.1=b.example:1:2\nadmin.serverPort=8082", [], {"node.http": "0.0.0.0:8082"}),
-        ("server.3=b.example:1:2\nadmin.enableServer=true", [], {"node.http": "0.0.0.0:8080"}),
+         {"node.http": "127.0.0.1:9090", "node.http_names": ["b.example"]}),
+        ("server.1=b.example:1:2\nadmin.serverPort=8082", [], {"node.http": "127.0.0.1:8082"}),
+        ("server.3=b.example:1:2\nadmin.enableServer=true", [], {"node.http": "127.0.0.1:8080"}),
         ("server.1=localhost:2888:3881\nserver.2=127.0.0.1:2888:3882", [],
          {"node.peer": "127.0.0.1:3882",
           "cluster.initial": ["1=localhost:3881", "2=127.0.0.1:3882", "3=c.example:2888"]}),
@@ -215,6 +215,22 @@ def test_a_standalone_peer_port_avoids_the_usual_tls_port():
 
 
 @pytest.mark.parametrize(
+    ("more", "wider"),
+    [
+        ("", "0.0.0.0:8080"),
+        ("clientPortAddress=10.0.0.2", "10.0.0.2:8080"),
+        ("clientPortAddress=127.0.0.1\nadmin.serverAddress=10.0.0.2", "10.0.0.2:8080"),
+    ],
+)
+def test_http_listens_only_on_loopback(more, wider):
+    """Hosts that may reach only ZooKeeper's AdminServer must not gain access to the znodes."""
+    settings, _, notes = translated(ENSEMBLE + more)
+
+    assert settings["node.http"] == "127.0.0.1:8080"
+    assert any(f'set http = "{wider}"' in note for note in notes)
+
+
+@pytest.mark.parametrize(
     ("more", "reason"),
     [
         ("admin.serverPort=0", "admin.serverPort is 0"),
@@ -256,7 +272,7 @@ def test_a_busy_http_port_is_kept_only_if_zookeeper_has_it(monkeypatch, host, re
 
     assert ("node.http" in settings) == is_kept
     assert any("another program" in note for note in notes) != is_kept
-    assert next(iter(translated(text)))["node.http"] == f"{host}:{server.server_port}"
+    assert next(iter(translated(text)))["node.http"] == f"127.0.0.1:{server.server_port}"
 
 
 @pytest.mark.parametrize(
@@ -411,8 +427,9 @@ def test_a_wildcard_address_listens_on_ipv6_too_or_gets_an_ipv4_only_note(
 
     settings, _, notes = translated(text)
 
-    listeners = [settings[f"node.{name}"] for name in ("client", "peer", "http")]
-    assert listeners == [f"{host}:{port}" for port in (2181, 2888, 8080)]
+    listeners = [settings[f"node.{name}"] for name in ("client", "peer")]
+    assert listeners == [f"{host}:{port}" for port in (2181, 2888)]
+    assert any(f'http = "{host}:8080"' in note for note in notes)
     assert sum("IPv4 only" in note for note in notes) == (not is_dual_stack)
 
 
