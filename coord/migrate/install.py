@@ -58,10 +58,13 @@ def install(
     wall_ms: int,
     reporter: Reporter,
     excluded: Sequence[bytes] = (),
+    *,
+    ignore_warnings: bool,
 ) -> Installed:
     """Write ``staging`` to the new data directory.
 
-    Raises CorruptionError, StorageError, or LimitError if coord cannot store the data.
+    Raises CorruptionError, StorageError, or LimitError if coord cannot store the data. Raises
+    RequestError if applications could fail afterwards, unless ``ignore_warnings`` is set.
     """
     seen = max(staging.zxid, staging.election_zxid)
     floor = seen + _ZXID_MARGIN
@@ -91,6 +94,11 @@ def install(
         )
     if is_too_large:
         raise LimitError(too_large)
+    if problems and not ignore_warnings:
+        raise RequestError(
+            "nothing was imported, because the warnings above name what could fail afterwards."
+            " Resolve them, or accept them with --ignore-warnings"
+        )
     members = {
         each.id: Member(
             NodeId(each.id),

@@ -108,7 +108,7 @@ def test_a_non_empty_target_fails_an_import_and_is_reported_by_a_dry_run(tmp_pat
     )
     assert (
         "not ready for the import; read 5"
-        in coord("import", "zookeeper-files", directory, *target.flags, "--dry-run").stdout
+        in coord("import", "zookeeper-files", directory, *target.flags, "--dry-run", code=1).stdout
     )
     assert [path.name for path in target.directory.iterdir()] == ["precious"]
     (target.directory / "precious").unlink()
@@ -208,7 +208,7 @@ def test_large_values_and_long_timeouts_are_kept(tmp_path, target):
     value = bytes(range(256)) * 12_000
     directory = source(tmp_path, node("/big", value), sessions=[(SESSION, 120_000)])
     raised = ["--set", "sessions.timeout_ms_max=120000"]
-    coord("import", "zookeeper-files", directory, *target.flags, *raised)
+    coord("import", "zookeeper-files", directory, *target.flags, *raised, "--ignore-warnings")
     target.serve()
 
     with kazoo(target.client) as client:
@@ -272,7 +272,7 @@ def test_a_dry_run_reports_all_problems_in_the_json_and_on_stderr(tmp_path, targ
     ]
     flags = [*target.flags, *(f"--set={it}" for it in settings), "--dry-run", "--json"]
 
-    done = coord("import", "zookeeper-files", directory, *flags)
+    done = coord("import", "zookeeper-files", directory, *flags, code=1)
 
     expected = [
         "contains precious",
@@ -313,7 +313,7 @@ def test_an_import_warns_about_acl_entries_that_no_client_can_match(
     log(directory, 1, *(create(path, acl=acl) for path, acl in acls.items()))
     flags = [*target.flags, f"--set=zookeeper.digest_algorithm={configured}", "--json"]
 
-    done = coord("import", "zookeeper-files", directory, *flags)
+    done = coord("import", "zookeeper-files", directory, *flags, "--ignore-warnings")
 
     expected = ["2 znodes, such as /md5, but coord does not support", unusable, "/zeros, but"]
     for text, warning in zip(expected, json.loads(done.stdout)["warnings"], strict=True):
@@ -351,7 +351,9 @@ def test_a_dry_run_advises_tls_client_auth_if_acls_use_x509(tmp_path, target):
     log(directory, 1, create("/c", acl=packed_acl([Acl(ALL, "x509", "CN=web")])))
     flags = [*target.flags, f"--set=tls.dir={tmp_path}", "--set=tls.client_auth=off", "--dry-run"]
 
-    assert "set tls.client_auth" in coord("import", "zookeeper-files", directory, *flags).stderr
+    done = coord("import", "zookeeper-files", directory, *flags, code=1)
+
+    assert "set tls.client_auth" in done.stderr
 
 
 @pytest.mark.slow

@@ -61,7 +61,9 @@ def test_imported_users_allow_kerberos_logins_if_a_keytab_is_configured(
     in.
     """
     source = ["import", "zookeeper", coord_cluster.hosts, *target.flags, *jaas(tmp_path)]
-    done = coord(*source, "--admin=root", f"--set=auth.keytab={tmp_path}/keytab")
+    done = coord(
+        *source, "--admin=root", f"--set=auth.keytab={tmp_path}/keytab", "--ignore-warnings"
+    )
     assert "passwords will work" in done.stderr
     assert "set auth.kerberos_require_account to false" in " ".join(done.stderr.split())
     target.serve()
@@ -71,11 +73,25 @@ def test_imported_users_allow_kerberos_logins_if_a_keytab_is_configured(
     assert listing.count('"sasl":true') == listing.count('"kerberos":true') == 2
 
 
+def test_a_warning_stops_an_import_until_it_is_accepted(tmp_path, target):
+    """A cutover script must return to ZooKeeper instead of locking an application out."""
+    command = files_import(tmp_path, target, app=[Acl(ALL, "sasl", "ann")])
+
+    assert "not ready" in coord(*command, "--dry-run", code=1).stdout
+    refused = coord(*command, code=1)
+
+    assert "sasl:ann is in the ACL of /app" in refused.stderr
+    assert "--ignore-warnings" in refused.stderr
+    assert target.is_empty
+    assert "can import" in coord(*command, "--dry-run", "--ignore-warnings").stdout
+    assert "imported" in coord(*command, "--ignore-warnings").stdout
+
+
 def test_a_dry_run_lists_the_users_and_warns_about_unknown_users_in_acls(tmp_path, target):
     acl = [Acl(ALL, "sasl", "ann"), Acl(ALL, "sasl", "bob")]
     command = [*files_import(tmp_path, target, app=acl), "--dry-run"]
 
-    without, given = coord(*command), coord(*command, *jaas(tmp_path))
+    without, given = coord(*command, code=1), coord(*command, *jaas(tmp_path), code=1)
 
     assert "users: none" in without.stdout
     assert without.stderr.count("pass --jaas") == 2
@@ -107,7 +123,7 @@ def test_a_dry_run_warns_about_digest_acls_that_an_imported_user_would_disable(t
         unrelated=[Acl(ALL, "digest", digest_id("bob", "s3cret"))],
     )
 
-    done = coord(*command, *jaas(tmp_path), "--dry-run", "--json")
+    done = coord(*command, *jaas(tmp_path), "--dry-run", "--json", code=1)
 
     refused, lost = json.loads(done.stdout)["warnings"]
     assert "of /refused, but ann becomes a user with another password" in refused
@@ -125,7 +141,8 @@ def test_an_export_warns_about_znodes_that_a_digest_client_cannot_use_in_zookeep
     """
     digest, user = Acl(ALL, "digest", digest_id("ann", "s3cret")), Acl(ALL, "sasl", "ann")
     acls = {"old": [digest], "both": [digest, user], "new": [user]}
-    coord(*files_import(tmp_path, target, **acls, kafka=[Acl(ALL, "sasl", "root")]))
+    command = files_import(tmp_path, target, **acls, kafka=[Acl(ALL, "sasl", "root")])
+    coord(*command, "--ignore-warnings")
     target.serve()
 
     def export(name):
@@ -163,7 +180,7 @@ def test_a_dry_run_warns_about_a_user_who_matched_other_acls_in_zookeeper(
     users = jaas(tmp_path, f'"user_{name}"="s3cret"')
     command = [*files_import(tmp_path, target), *users, "--dry-run", "--json"]
 
-    (warning,) = json.loads(coord(*command, *warned).stdout)["warnings"]
+    (warning,) = json.loads(coord(*command, *warned, code=1).stdout)["warnings"]
 
     assert f"user {name} " in warning
     assert json.loads(coord(*command, *quiet).stdout)["warnings"] == []

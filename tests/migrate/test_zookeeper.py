@@ -147,6 +147,7 @@ def test_an_import_of_zookeepers_files_gives_the_tree_that_zookeeper_served(
             "--log-dir",
             zookeeper.logs,
             *target.flags,
+            "--ignore-warnings",  # The tree has a hard quota.
             "--json",
         )
         target.serve()
@@ -202,6 +203,7 @@ def test_import_with_follow_then_verify_then_export_back_to_zookeeper(zookeeper,
             "zookeeper",
             zookeeper.hosts,
             "--follow",
+            "--ignore-warnings",
             *target.flags,
         ]
         environment = os.environ | CREDENTIALS

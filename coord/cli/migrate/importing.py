@@ -46,7 +46,7 @@ _EXIT_CODES: Final = """\
 \b
 Exit codes:
   0   imported, or no differences
-  1   some znodes or users cannot be read or stored, or differ
+  1   some znodes or users cannot be read or stored, or differ; or a warning stops the import
   69  a server is unreachable
   74  the target directory is not empty, the source is damaged, or the disk failed
   75  the source or the target directory is in use
@@ -68,6 +68,8 @@ _TARGET_OPTIONS: Final = (
                  help="Give this user of --jaas the role admin instead, if it is ZooKeeper's"
                  " superUser. Repeatable."),
     shared.exclude_option,
+    click.option("--ignore-warnings", is_flag=True,
+                 help="Create the cluster even if warnings name what could fail afterwards."),
     click.option("--dry-run", is_flag=True,
                  help="Import into a temporary directory, to find problems and measure the time."),
 )  # fmt: skip
@@ -270,19 +272,23 @@ def _import(
         loader = stack.enter_context(loading(directory, wall_ms, config.storage.map_bytes))
         staging = stack.enter_context(staged(directory))
         read(staging)
+        wall_ms = time.time_ns() // 1_000_000
+        # A dry run continues despite warnings, so that its report is complete.
+        goes_on = values["ignore_warnings"] or values["dry_run"]
         made = install(
-            staging, users, loader, config, time.time_ns() // 1_000_000, progress, excluded
+            staging, users, loader, config, wall_ms, progress, excluded, ignore_warnings=goes_on
         )
     made = replace(made, warnings=(*obstacles, *made.warnings))
+    is_ready = not obstacles and (values["ignore_warnings"] or not made.warnings)
     progress.clear()
     seconds = time.monotonic() - began_s
     if as_json:
         written_to = None if values["dry_run"] else os.fspath(directory)
         output.json_line({"directory": written_to, **asdict(made), "seconds": round(seconds, 3)})
     else:
-        _describe(
-            made, config, seconds, is_dry_run=values["dry_run"], has_obstacles=bool(obstacles)
-        )
+        _describe(made, config, seconds, is_dry_run=values["dry_run"], is_ready=is_ready)
+    if made.warnings and not values["ignore_warnings"]:
+        click.get_current_context().exit(exits.REFUSED)
 
 
 def _obstacles(config: Config, file: Path | None, progress: Progress) -> Iterator[str]:
@@ -310,10 +316,10 @@ def _obstacles(config: Config, file: Path | None, progress: Progress) -> Iterato
 
 
 def _describe(
-    made: Installed, config: Config, seconds: float, *, is_dry_run: bool, has_obstacles: bool
+    made: Installed, config: Config, seconds: float, *, is_dry_run: bool, is_ready: bool
 ) -> None:
     title = "dry run: can import" if is_dry_run else f"{config.node.dir}: imported"
-    if has_obstacles:
+    if not is_ready:
         title = "dry run: not ready for the import; read"
     took = output.elapsed(seconds * 1_000)
     headline = f"{title} {made.znodes:,} znodes in {took}"

@@ -34,7 +34,8 @@ async def load(server: Server, declared: Declared, replicas: int, offered_at: st
             await asyncio.to_thread(offer.fetch, offered_at, declared.backup, file, tls, name)
             command = ["restore", *options, str(file)]
         else:
-            options += ["--initial", server.initial(replicas)]
+            # The users are created after this import, so it warns about every ACL that names one.
+            options += ["--initial", server.initial(replicas), "--ignore-warnings"]
             command = ["import", "zookeeper", *options, "--", declared.zookeeper]
         log.info("loading the data", extra={"source": declared.backup or declared.zookeeper})
         await _run(command, staging)

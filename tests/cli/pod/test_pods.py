@@ -325,6 +325,15 @@ def test_reading_the_cluster_id_of_a_volume_is_retried_after_an_io_error(
     assert "EIO" in caplog.text
 
 
+def test_a_warning_does_not_stop_an_import(pods, coord_cluster):
+    """An ACL can name a user, but the operator can create users only once the pods are ready."""
+    coord("acl", "set", "/", "world:anyone:cdrwa", "sasl:ann:r", "--hosts", coord_cluster.hosts)
+    pods.declare(1, zookeeper=coord_cluster.hosts)
+    pods.start(1)
+    pods.wait_logged(1, "loaded the data")
+    assert "no such user is imported" in pods.log(1)
+
+
 def test_a_failed_import_is_logged_with_its_error(pods):
     """The last line of the import's output is only a hint, and not the error."""
     pods.declare(1, zookeeper=f"{HOST}:{free_port()}")
