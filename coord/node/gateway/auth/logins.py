@@ -91,9 +91,11 @@ class Logins:
             self._replies.reply(conn, xid)
             return
         conn.pause(Pause.LOGIN)
-        logged_in = not is_anonymous(conn.identities or ())
+        known = conn.identities or ()
+        # ZooKeeper accepts every digest credential, and applications send theirs unconditionally.
+        needs_user = not conn.is_zookeeper and self.verifier.is_operator_certificate(known)
         done = partial(self._verified, conn, xid)
-        self.verifier.verify(request, conn.address, done, logged_in=logged_in)
+        self.verifier.verify(request, conn.address, done, known, needs_user=needs_user)
 
     def _check_ensemble(self, conn: Connection, xid: int, name: str) -> None:
         """Handle an Auth request of the scheme "ensemble", in which a client names the cluster that

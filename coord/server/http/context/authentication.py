@@ -90,7 +90,9 @@ class Authentication:
             if not result.done():
                 result.set_result(outcome)
 
-        self._node.logins.verifier.verify(credential, self._trust.client_address(request), done)
+        verifier, address = self._node.logins.verifier, self._trust.client_address(request)
+        needs_user = verifier.is_operator_certificate(self.with_certificate(request, ()))
+        verifier.verify(credential, address, done, needs_user=needs_user)
         outcome = await result
         if isinstance(outcome, OverloadedError):
             # Respond with 429, because a proxy could take a 503 to mean that the server is down.
