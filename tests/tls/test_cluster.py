@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import ssl
 import subprocess
@@ -68,6 +69,28 @@ async def check_http(address, context, anonymous):
                 assert answer.status == code
         with pytest.raises((aiohttp.ClientError, ssl.SSLError)):
             await http.get(f"https://{address}/metrics", ssl=anonymous)
+
+
+async def test_http_refuses_a_mistyped_user_name_with_an_operators_certificate(cluster, pki):
+    for number in cluster.nodes:
+        pki.server(number)
+    context, address = tls_context(pki.client()), f"{HOST}:{free_port()}"
+    for number, node in cluster.nodes.items():
+        http = ("--set", f"node.http={address}") if number == 1 else ()
+        node.start(cluster.initial, "--tls-dir", str(pki.directory / f"server-{number}"), *http)
+    await asyncio.to_thread(cluster[1].wait_ready)
+
+    async def code(name):
+        url, login = f"https://{address}/v1/status", base64.b64encode(name + b":open sesame")
+        headers = {"Authorization": f"Basic {login.decode()}"}
+        async with aiohttp.request("GET", url, headers=headers, ssl=context) as answer:
+            return answer.status
+
+    async with connect(cluster[1].socket) as operator:
+        await operator.admin.add_user("ann", password="open sesame")
+        assert await code(b"anm") == 200, "a certificate without a user allows a digest identity"
+        await operator.admin.add_user("boss", roles=["admin"], certificate="CN=alice")
+    assert (await code(b"anm"), await code(b"ann")) == (401, 200)
 
 
 async def test_a_running_cluster_moves_to_tls_without_losing_a_session(cluster, pki):
