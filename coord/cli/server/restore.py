@@ -76,6 +76,11 @@ Exit codes:
     help="Confirm an earlier restore whose server found the former cluster running. Writes that"
     " SOURCE lacks are lost.",
 )
+@click.option(
+    "--keep-tokens",
+    is_flag=True,
+    help="Keep a backup's login tokens valid, including those revoked since it was taken.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def restore_command(
     source: Path,
@@ -87,14 +92,16 @@ def restore_command(
     session_wait_s: float | None,
     isolated: bool,
     confirmed: bool,
+    keep_tokens: bool,
     as_json: bool,
 ) -> None:
     """Create a new one-server cluster from a backup or a data directory.
 
     SOURCE is a file from `coord backup`, which may be compressed with gzip, or the data directory
     of a stopped server. It is verified first, and stays as it is unless --replace sets it aside.
-    All sessions end and their ephemeral znodes are deleted. By default, revisions and fencing
-    tokens continue from a number derived from this host's clock, which must be correct.
+    All sessions end and their ephemeral znodes are deleted. By default, a backup's login tokens are
+    revoked, and revisions and fencing tokens continue from a number derived from this host's clock,
+    which must be correct.
 
     On the other servers, run `coord set-aside` and `coord serve --join`. Then add them with
     `coord member add`.
@@ -126,6 +133,7 @@ def restore_command(
             isolated=isolated,
             replacing=replacing,
             confirmed=confirmed,
+            keep_tokens=keep_tokens,
         )
     if revision_floor is not None and revision_floor > clock_revision(wall_ms):
         output.note(
@@ -135,7 +143,11 @@ def restore_command(
         output.note(f"warning: {warning}")
     if as_json:
         output.json_line(_fields(directory, made))
-        return
+    else:
+        _show(directory, made, isolated=isolated)
+
+
+def _show(directory: Path, made: Restored, *, isolated: bool) -> None:
     click.echo(output.styled(f"{directory}: restored", output.GOOD))
     click.echo(f"  the source ends with revision {made.found_index} of term {made.found_term}")
     if made.last_write_ms:
@@ -144,6 +156,11 @@ def restore_command(
     if made.session_wait_ms:
         click.echo(
             f"  its first start waits {made.session_wait_ms / 1_000:g} s for old sessions to expire"
+        )
+    if made.revoked_tokens:
+        click.echo(
+            f"  revoked login tokens: {made.revoked_tokens}; issue new ones with"
+            " `coord token create`, or repeat the restore now with --keep-tokens"
         )
     show_quarantine(directory, made.set_aside)
     if made.warnings:
@@ -167,5 +184,6 @@ def _fields(directory: Path, made: Restored) -> dict[str, object]:
         },
         "revision": made.revision,
         "session_wait_ms": made.session_wait_ms,
+        "revoked_tokens": made.revoked_tokens,
         **quarantine_fields(directory, made.set_aside),
     }

@@ -137,7 +137,8 @@ async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
 
 @pytest.mark.integration
 def test_lockout_recovery_and_restore(tmp_path):
-    """The manual's procedure works, and accounts survive a crash, a backup and a restore."""
+    """The manual's procedure works, and users survive a crash, a backup and a restore. Tokens
+    survive a restore only from a data directory, or on request."""
     node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
     digest, backup = tmp_path / "rescue.digest", tmp_path / "backup"
     digest.write_text(run("acl", "digest", "rescue", COORD_PASSWORD="way-back").stdout)
@@ -164,13 +165,19 @@ def test_lockout_recovery_and_restore(tmp_path):
         request = urllib.request.Request(f"http://{http}/v1/backup", headers=bearer)
         with urllib.request.urlopen(request) as reply:  # noqa: S310
             backup.write_bytes(reply.read())
-        node.kill()
-        node.wipe()
-        run("restore", backup, "--dir", node.directory, "--isolated")
-        restart(*required)
+        for source, code in (
+            ([node.directory], 0),
+            ([backup], exits.REFUSED),
+            ([backup, "--keep-tokens"], 0),
+        ):
+            node.kill()
+            done = run("restore", *source, "--dir", node.directory, "--replace", "--isolated")
+            restart(*required)
 
-        for credential in ("digest:root:remembered", token):
-            assert "root" in run("user", "list", COORD_AUTH=credential, **here).stdout
+            assert ("revoked login tokens: 1" in done.stdout) == bool(code)
+            run("user", "list", code=code, COORD_AUTH=token, **here)
+            new = run("token", "create", "root", COORD_AUTH="digest:root:remembered", **here)
+            assert "root" in run("user", "list", COORD_AUTH=new.stdout.strip(), **here).stdout
         stored = backup.read_bytes() + node.log().encode()
         assert not any(it.encode() in stored for it in ("forgotten", "remembered", token))
     finally:

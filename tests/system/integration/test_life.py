@@ -362,7 +362,7 @@ class Life:
         lost = [set(it.acked[at:]) for it, at in zip(self.applications, first_lost, strict=True)]
         shutil.copy(self.desk.home / "coord.snapshot", self.site.hosts[number].home)
 
-        async with self.restoring(number, "coord restore coord.snapshot"):
+        async with self.restoring(number, "coord restore coord.snapshot", " --keep-tokens"):
             for application, acked in zip(self.applications, before, strict=True):
                 application.acked = acked
         for application, numbers in zip(self.applications, lost, strict=True):
@@ -396,7 +396,7 @@ class Life:
             pass
 
     @asynccontextmanager
-    async def restoring(self, number, source):
+    async def restoring(self, number, source, options=""):
         """Follow the steps. The block runs while no server is up."""
         first = self.site.hosts[number]
         others = [host for host in self.hosts if host is not first]
@@ -408,7 +408,7 @@ class Life:
         for host in others[1], first:
             await host.follow(stopping)
         async with self.without_installed_lists():
-            line = first.as_own(command(restoring, source))
+            line = first.as_own(command(restoring, source)) + options
             # To save time, only the first restore waits as long as it does by default.
             said = await first.run(line + " --session-wait 1" * self.was_restored)
             self.was_restored = True
