@@ -164,15 +164,18 @@ class BehindTable:
             done += 1
             record = fresh[key]
             if large and key in large:
-                crc, length = large.pop(key)
+                old_crc, length = large.pop(key)
             elif key in found:
-                crc, length = found[key]
+                old_crc, length = found[key]
             else:
                 layer = committed if key in committed else flushing
-                old = layer[key] if key in layer else engine_get(key, None, self.base)
-                crc, length = (0, 0) if old is None else (_crc_of(old)[0], len(old) + len(key))
+                old: bytes | None = layer[key] if key in layer else engine_get(key, None, self.base)
+                old_crc = length = 0
+                if old is not None:
+                    old_crc, length = _crc_of(old)[0], len(old) + len(key)
+            crc = 0
             if length:
-                sums, squares, removed = sums - crc, squares - crc * crc, removed + length
+                removed += length
             elif record is None:
                 continue
             else:
@@ -186,10 +189,12 @@ class BehindTable:
                     body = record[CRC_BYTES:] if is_small else memoryview(record)[CRC_BYTES:]
                     crc = crc32(body, crc32(key))
                     fresh[key] = record = _pack_crc(crc) + body
-                sums, squares, added = sums + crc, squares + crc * crc, added + length
+                added += length
                 if length >= LARGE_RECORD_BYTES:
                     part.large[key] = crc, length
             records[key] = record
+            sums += crc - old_crc
+            squares += (crc - old_crc) * (crc + old_crc)
             if added + removed >= STEP_BYTES:
                 break
         # Each record adds crc² + FACTOR · crc to the state digest (see ``digest.mix64``).
