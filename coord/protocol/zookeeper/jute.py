@@ -112,10 +112,11 @@ class Body:
         size_at: int = path_at + path_size
         if head != _SET_NOT_DONE or size_at > end:
             return None
-        size, value_at = _int_at(data, size_at)[0], size_at + 4
+        size: int = _int_at(data, size_at)[0]
         if not 0 <= size <= end - size_at:
             return None
-        version_at: int = value_at + size
+        value_at = size_at + 4
+        version_at = value_at + size
         self._at = version_at + 4
         path = data[path_at:size_at].decode("utf-8", "replace")
         return path, data[value_at:version_at], _int_at(data, version_at)[0]

@@ -38,6 +38,8 @@ STEP_OPERATIONS: Final = 250
 STEP_ACL_BYTES: Final = 256 * 1_024
 """A step also ends after processing this many bytes of ACLs (``Tree.acl_bytes``), which takes about
 as long as STEP_OPERATIONS operations."""
+_ROW_BYTES: Final = ROW.size
+_pack_row: Final = ROW.pack
 _new: Final = tuple.__new__
 
 Outcome = tuple[int, Any, tuple[Any, ...]]
@@ -192,9 +194,12 @@ class ApplyContext:
             spilled, changes = self.journal.spill(self.index, self.tree.row)
         extra = pack_extra(self.tree.who, outcome[1])
         stamp = STAMP.pack(self.wall_ms, self.log_ms)
-        length = ROW.size + len(address) + len(extra) + len(changes)
-        fields = (length, self.index, stamp, kind, outcome[0], session, seq, acked, spilled)
-        head = ROW.pack(*fields, len(address), len(extra))
+        code, address_size, extra_size = outcome[0], len(address), len(extra)
+        length = _ROW_BYTES + address_size + extra_size + len(changes)
+        head: bytes = _pack_row(
+            length, self.index, stamp, kind, code, session, seq, acked, spilled,
+            address_size, extra_size,
+        )  # fmt: skip
         self.journal.rows.append(head + address + extra + changes)
 
     def finish(

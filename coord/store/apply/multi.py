@@ -87,8 +87,9 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     unloaded: tuple[Any, ...] = ()
     row, kept, count, kind = tree.row, 0, len(operations), _SET
     kept_max = history_bytes or tree.bounds.txn_history_bytes
-    while len(results) < count:
-        operation = operations[len(results)]
+    done = 0
+    while done < count:
+        operation = operations[done]
         if operation[0] != kind:
             kind = operation[0]
             tree.write_parent()
@@ -108,6 +109,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             if kept > kept_max:
                 raise _too_much_history(kept, kept_max)
             results.append(result)
+            done += 1
         except RequestError as error:
             failure = error
         except UnloadedAclError as stop:
@@ -117,7 +119,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
         if failure is not None:
             break  # mypyc cannot compile a break inside try/finally.
         is_heavy = tree.acl_bytes > STEP_ACL_BYTES or (kind == _COMPARE and _orders(operation))
-        if is_heavy or not len(results) % STEP_OPERATIONS:
+        if is_heavy or not done % STEP_OPERATIONS:
             tree.acl_bytes = 0
             yield
     counted = _end(tree)
@@ -131,7 +133,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     del tree.changes[changes:]
     tree.limited, tree.tombstone_bytes, tree.added_nodes = before
     tree.row = []
-    return _failed(failure, len(results), len(operations), tree.bounds)
+    return _failed(failure, done, count, tree.bounds)
 
 
 def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, Layer]]:

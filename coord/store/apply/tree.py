@@ -89,6 +89,7 @@ from coord.store.tables.znode_record import (
     WAITER,
     WRITTEN,
     Node,
+    WrittenFields,
     is_at,
     pack_acl,
     pack_shape,
@@ -321,10 +322,9 @@ class Tree:
         record = self.nodes.load(key)
         if record is None:
             raise NoNodeError(path)
-        czxid, ctime, current, kept, counts, changed, flags, acl_length, path_length = (
-            _unpack_written(record)
-        )
-        end: int = PATH_AT + path_length
+        fields: WrittenFields = _unpack_written(record)
+        czxid, ctime, current, kept, counts, changed, flags, acl_length, path_length = fields
+        end = PATH_AT + path_length
         # Check that the record belongs to this path, because two paths can have the same key. The
         # slice is a fast check. It misses the path in a record with a very long path or ACL (the
         # WIDE flag), so ``is_at`` checks again.

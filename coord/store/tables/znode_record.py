@@ -47,6 +47,8 @@ mtime, owner, data length, pzxid, changed."""
 WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
 """Fields that a set reads from the old record: czxid, ctime, version, (cversion, aversion,
 owner), (child count, pzxid), changed, flags, ACL length, path length."""
+WrittenFields = tuple[bytes, bytes, int, bytes, bytes, bytes, int, int, int]
+"""The result of unpacking ``WRITTEN``. With these types, mypyc computes with machine integers."""
 REWRITTEN: Final = struct.Struct(">4x8s8s8s8si16si12s8s")
 """Fields that a set writes: czxid, mzxid, ctime, mtime, version, (cversion, aversion, owner),
 data length, (child count, pzxid), changed. Fields that are only copied stay packed."""
