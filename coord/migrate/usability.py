@@ -31,7 +31,7 @@ _USE_JAAS: Final = "pass --jaas with a JAAS file that has the DIGEST-MD5 users"
 
 def warnings(staging: Staging, users: Users, config: Config) -> Iterator[str]:
     yield from _acl_problems(staging, lambda entry, acl: _problem(entry, acl, users, config))
-    yield from _special_names(users, config)
+    yield from _special_names(staging, users, config)
     yield from _limits(staging, config)
     for znode in staging.descendants(QUOTA.encode()):
         limited, _, name = znode.path.removeprefix(QUOTA.encode()).rpartition(b"/")
@@ -104,9 +104,20 @@ def lockouts_in_zookeeper(staging: Staging) -> Iterator[str]:
         )
 
 
-def _special_names(users: Users, config: Config) -> Iterator[str]:
-    """Warn of users who, in ZooKeeper, may match sasl ACL entries for other names."""
-    if users.roles.get("super") == ROLE:
+def _special_names(staging: Staging, users: Users, config: Config) -> Iterator[str]:
+    """Warn of users who lose access because, in ZooKeeper, they may match sasl ACL entries for
+    other names."""
+
+    def lost_names(user: str) -> set[str]:
+        """The names in the sasl entries that grant more than ``user`` has on the same znode."""
+        return {
+            entry.id
+            for acl in map(decoded_acl, staging.acls())
+            for entry in acl
+            if entry.scheme == USER and not _keeps_access(acl, entry, [(USER, user)])
+        }
+
+    if users.roles.get("super") == ROLE and lost_names("super"):
         yield (
             "user super matches every sasl ACL entry in ZooKeeper, but only sasl:super in coord:"
             " if it needs other users' znodes, pass `--admin super`, which overrides all ACLs"
@@ -117,7 +128,7 @@ def _special_names(users: Users, config: Config) -> Iterator[str]:
     for name, role in users.roles.items():
         # Use the name's realm as the default realm, because ZooKeeper's default is unknown.
         short = naming.name_of(name, name.rpartition("@")[2])
-        if short != name and role == ROLE:
+        if short != name and role == ROLE and short in lost_names(name):
             yield (
                 f"user {name} may be sasl:{short} in ZooKeeper, but coord shortens only Kerberos"
                 f" names: first add sasl:{name} to the ACLs that name sasl:{short}"

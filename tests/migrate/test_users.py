@@ -177,13 +177,19 @@ def test_options_that_would_have_no_effect_are_refused(tmp_path, target):
 def test_a_dry_run_warns_about_a_user_who_matched_other_acls_in_zookeeper(
     tmp_path, target, name, warned, quiet
 ):
-    users = jaas(tmp_path, f'"user_{name}"="s3cret"')
-    command = [*files_import(tmp_path, target), *users, "--dry-run", "--json"]
+    """The warning stops an import, so it appears only while an ACL would shut the user out."""
+    options = [*jaas(tmp_path, f'"user_{name}"="s3cret" user_ann="s3cret"'), "--dry-run", "--json"]
+    ann, own = Acl(ALL, "sasl", "ann"), Acl(ALL, "sasl", name)
+    command = [*files_import(tmp_path, target, app=[ann]), *options]
 
     (warning,) = json.loads(coord(*command, *warned, code=1).stdout)["warnings"]
 
     assert f"user {name} " in warning
     assert json.loads(coord(*command, *quiet).stdout)["warnings"] == []
+    for case, acls in (("open", {}), ("granted", {"app": [ann, own]})):
+        (tmp_path / case).mkdir()
+        harmless = files_import(tmp_path / case, target, **acls)
+        assert json.loads(coord(*harmless, *options, *warned).stdout)["warnings"] == []
 
 
 def test_a_digest_acl_causes_no_warning_about_auth_required(tmp_path, target):
