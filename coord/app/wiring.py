@@ -150,8 +150,15 @@ def hello_of(config: Config, store: MemberStore) -> Hello:
 
 
 def _http_of(config: Config) -> str:
+    """The HTTP address that the other servers' web UI links to. A loopback address is withheld if
+    they are on other hosts, where it would name the wrong server."""
     listed = next((m for m in config.cluster.initial if m.id == config.node.id), None)
-    return listed.http if listed is not None else config.node.http
+    if listed is not None:
+        return listed.http
+    http = config.node.http
+    return (
+        "" if http and is_loopback(http) and not is_loopback(config.node.advertise_peer) else http
+    )
 
 
 def moved_members(config: Config, hello: Hello) -> dict[str, str]:

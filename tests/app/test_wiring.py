@@ -11,7 +11,7 @@ import pytest
 
 from coord.app import wiring
 from coord.app.parts import Parts
-from coord.app.wiring import open_store, settings_of, with_secrets
+from coord.app.wiring import hello_of, open_store, settings_of, with_secrets
 from coord.config import OPTIONS, Config, load, loader
 from coord.model.errors import ConfigError
 from coord.node.settings import NodeSettings
@@ -19,10 +19,10 @@ from coord.node.settings import NodeSettings
 DIGEST = "super:qW/HnTfCSoQpB5G8LgkwT3IbiFc="
 
 
-def configured(directory: Path, environment: Mapping[str, str]) -> Config:
+def configured(directory: Path, environment: Mapping[str, str], node_id: int = 1) -> Config:
     """The configuration of a single node in ``directory``."""
     flags = {
-        "node.id": ("1", "--id"),
+        "node.id": (str(node_id), "--id"),
         "node.dir": (str(directory / "data"), "--dir"),
         "cluster.initial": ("1=127.0.0.1:1", "--initial"),
     }
@@ -92,6 +92,33 @@ def test_configured_values_are_passed_to_the_node_settings(tmp_path: Path) -> No
     assert settings.reconfig
     assert settings.read_only
     assert DIGEST not in repr(settings)
+
+
+@pytest.mark.parametrize(
+    ("peer", "http", "is_advertised"),
+    [
+        ("b.example:2281", "127.0.0.1:8080", False),
+        ("b.example:2281", "b.example:8080", True),
+        ("127.0.0.1:2281", "127.0.0.1:8080", True),
+    ],
+)
+def test_a_loopback_http_address_is_not_advertised_to_other_hosts(
+    tmp_path, peer, http, is_advertised
+):
+    """Their web UI would link to it. An observer from a translated zoo.cfg has such an address."""
+    environment = {
+        "COORD_CLUSTER_OBSERVER": "true",
+        "COORD_NODE_ADVERTISE_PEER": peer,
+        "COORD_NODE_HTTP": http,
+        "COORD_PEERS_INSECURE": "true",
+        "COORD_STORAGE_ALLOW_ANY_FILESYSTEM": "true",
+    }
+    config = configured(tmp_path, environment, node_id=2)
+    store = open_store(config, Parts())
+    hello = hello_of(config, store)
+    store.close(clean=True)
+
+    assert hello.http == (http if is_advertised else "")
 
 
 def test_every_node_settings_field_is_set_from_the_configuration(tmp_path, monkeypatch):
