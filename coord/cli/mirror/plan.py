@@ -105,14 +105,16 @@ def check_patterns(
         )
 
 
-def leave_out_hidden(plan: Plan) -> None:
-    """Remove the steps of a push that create a znode for a hidden entry, or below one. Entries such
-    as .env and .git often hold secrets, and a listing of the directory does not show them."""
-    created = (step.name for step in plan.steps if step.action == "create")
-    hidden = {name for name in created if name_of(name).startswith(".")}
-    if hidden:
-        plan.hidden = sorted(name[1:] for name in hidden if not hidden & _ancestors([name]))
-        plan.steps = [it for it in plan.steps if not hidden & {it.name, *_ancestors([it.name])}]
+def _new_hidden(files: Files, znodes: Mapping[str, bytes]) -> dict[str, str]:
+    """Map each file that is or lies below a hidden entry without a znode to the outermost such
+    entry. Entries such as .env and .git often hold secrets, and a listing does not show them."""
+    found = {}
+    for name, entry in files.items():
+        if "/." in name and (isinstance(entry, bytes) or entry is Special.OVERSIZED):
+            new = (it for it in (name, *_ancestors([name])) if it not in znodes)
+            if outermost := min((it for it in new if name_of(it).startswith(".")), default=""):
+                found[name] = outermost
+    return found
 
 
 def _starts_with(parts: list[str], pattern: list[str]) -> bool:
@@ -137,13 +139,21 @@ def _deletions(names: Iterable[str]) -> list[Step]:
 
 
 def push(
-    files: Files, znodes: Mapping[str, bytes], spared: set[str], root: str, *, delete: bool
+    files: Files,
+    znodes: Mapping[str, bytes],
+    spared: set[str],
+    root: str,
+    *,
+    delete: bool,
+    hidden: bool = False,
 ) -> Plan:
     """Plan the changes to the subtree at server path ``root``. Znodes in ``spared`` are not
-    deleted."""
-    plan = Plan()
+    deleted. Hidden entries get new znodes only with ``hidden``."""
+    left_out = {} if hidden else _new_hidden(files, znodes)
+    plan = Plan(hidden=sorted({name[1:] for name in left_out.values()}))
+    files = {name: entry for name, entry in files.items() if name not in left_out}
     contents = {name: entry for name, entry in files.items() if isinstance(entry, bytes)}
-    directories = _ancestors(contents)
+    directories = _ancestors([*contents, *left_out.values()])
     skipped = set()
     for name, entry in sorted(files.items()):
         if entry is Special.OVERSIZED:

@@ -221,9 +221,8 @@ class Push(Transfer):
             },
             self._client.server_path(self._cache.path),
             delete=self._options.delete,
+            hidden=self._options.hidden,
         )
-        if not self._options.hidden:
-            plan.leave_out_hidden(made)
         return self._checked(made, [*znodes, *self._files])
 
     async def apply(self, steps: list[Step]) -> AsyncIterator[Step]:

@@ -69,6 +69,20 @@ def test_push_creates_hidden_entries_only_on_request(client):
 
 
 @pytest.mark.slow
+def test_a_skipped_hidden_entry_neither_stops_a_push_nor_causes_a_deletion(client):
+    """Git's pack files and an editor's swap file can exceed the size limit of a znode."""
+    large = bytes(DATA_BYTES_MAX + 1)
+    write("in", {"a": b"1", ".a.swp": large, ".git/pack": large, "d/.keep": b"", ".old": b""})
+    for name in ("d", ".old", "gone"):
+        client.create(f"/m/{name}", make_parents=True)
+
+    said = once("push in /m --delete", code=1).stderr
+
+    assert "not copied: .a.swp, .git and d/.keep" in said
+    assert client.children("/m") == [".old", "a", "d"]
+
+
+@pytest.mark.slow
 def test_mirror_deletes_only_with_the_delete_option(client):
     """Ephemeral and reserved znodes stay, and a missing PATH does not empty DIR."""
     write("in", {"a": b"1", "d/b": b"2"})
