@@ -25,7 +25,8 @@ Exit codes:
   0   restored
   74  the directory is not empty, SOURCE is damaged, or the disk failed
   75  a server is using one of the directories
-  78  the clock or --revision-floor is unsuitable for keeping fencing tokens increasing"""
+  78  the clock or --revision-floor is unsuitable for keeping fencing tokens increasing,
+      or the backup needs --keep-tokens or --revoke-tokens"""
 
 
 @click.command("restore", epilog=_EXIT_CODES)
@@ -77,9 +78,11 @@ Exit codes:
     " SOURCE lacks are lost.",
 )
 @click.option(
-    "--keep-tokens",
-    is_flag=True,
-    help="Keep a backup's login tokens valid, including those revoked since it was taken.",
+    "--keep-tokens/--revoke-tokens",
+    default=None,
+    help="Keep the login tokens in SOURCE valid, including those revoked since, or revoke them all."
+    " A backup that holds tokens needs one of these options. A data directory keeps its tokens"
+    " unless you revoke them.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def restore_command(
@@ -92,16 +95,15 @@ def restore_command(
     session_wait_s: float | None,
     isolated: bool,
     confirmed: bool,
-    keep_tokens: bool,
+    keep_tokens: bool | None,
     as_json: bool,
 ) -> None:
     """Create a new one-server cluster from a backup or a data directory.
 
     SOURCE is a file from `coord backup`, which may be compressed with gzip, or the data directory
     of a stopped server. It is verified first, and stays as it is unless --replace sets it aside.
-    All sessions end and their ephemeral znodes are deleted. By default, a backup's login tokens are
-    revoked, and revisions and fencing tokens continue from a number derived from this host's clock,
-    which must be correct.
+    All sessions end and their ephemeral znodes are deleted. By default, revisions and fencing
+    tokens continue from a number derived from this host's clock, which must be correct.
 
     On the other servers, run `coord set-aside` and `coord serve --join`. Then add them with
     `coord member add`.
@@ -159,8 +161,8 @@ def _show(directory: Path, made: Restored, *, isolated: bool) -> None:
         )
     if made.revoked_tokens:
         click.echo(
-            f"  revoked login tokens: {made.revoked_tokens}; issue new ones with"
-            " `coord token create`, or repeat the restore now with --keep-tokens"
+            f"  revoked login tokens: {made.revoked_tokens};"
+            " issue new ones with `coord token create`"
         )
     show_quarantine(directory, made.set_aside)
     if made.warnings:

@@ -31,6 +31,7 @@ bootstrap:
   # The connect string of a running ZooKeeper to import. Add a path to import one subtree.
   zookeeper: ""
   # More options for `coord restore` or `coord import zookeeper`, such as `[--exclude=/old]`.
+  # A backup that holds login tokens needs `[--keep-tokens]` or `[--revoke-tokens]`.
   args: []
   # The id of a cluster whose volumes are all lost, and that a new one may replace. The waiting pods
   # log it. Without a source, the new cluster is empty.

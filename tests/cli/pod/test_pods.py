@@ -192,7 +192,7 @@ def test_a_cluster_grows_shrinks_and_grows_on_the_old_volumes(pods):
 
 
 def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
-    """The restore must succeed after an interrupted restore and after a wrong file name."""
+    """The restore must succeed after an interrupted restore, a wrong file name and a refusal."""
     pods.declare(1)
     pods.api.status = 503
     pods.start(1)
@@ -201,6 +201,8 @@ def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
     wait(pods.recorded)
     lost = pods.recorded()
     pods.run(1, "create", "/kept", "value")
+    pods.run(1, "user", "add", "job", "--no-password")
+    pods.run(1, "token", "create", "job")
     pods.run(1, "backup", pods.root / "b.snapshot")
     pods.stop(1)
     with pytest.raises(ForeignDataError):
@@ -210,14 +212,18 @@ def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
     pods.start(1)
     pods.spawn("offer", "offer", pods.root, "a.snapshot", "--host", HOST, "--port", pods.offer_port)
     pods.wait_logged(1, f"bootstrap.replaces={lost}")
-    pods.declare(1, replaces=lost, backup={"file": "a.snapshot"}, args=["--session-wait=0"])
+    pods.declare(1, replaces=lost, backup={"file": "a.snapshot"})
     pods.wait_logged(1, "the newest: b.snapshot")
     (pods.root / "b.snapshot").rename(pods.root / "a.snapshot")
     client = tls_context(pods.root / "certs/app")
     with pytest.raises(StorageError, match="only server 1"):
         offer.fetch(f"{HOST}:{pods.offer_port}", "a.snapshot", pods.root / "copy", client, HOST)
+    pods.wait_logged(1, "Pass --keep-tokens")
+    options = ["--session-wait=0", "--keep-tokens"]
+    pods.declare(1, replaces=lost, backup={"file": "a.snapshot"}, args=options)
     wait(lambda: pods.recorded() != lost and pods.api.objects["scale"]["spec"] == {"replicas": 0})
     assert pods.run(1, "get", "/kept") == "value"
+    assert "job" in pods.run(1, "token", "list")
 
     pods.stop(1)
     shutil.rmtree(pods.root / "1")

@@ -137,8 +137,8 @@ async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
 
 @pytest.mark.integration
 def test_lockout_recovery_and_restore(tmp_path):
-    """The manual's procedure works, and users survive a crash, a backup and a restore. Tokens
-    survive a restore only from a data directory, or on request."""
+    """The manual's procedure works, and users survive a crash, a backup and a restore. The
+    operator chooses whether tokens survive a restore, and must do so for a backup."""
     node, http = ServedNode(1, tmp_path / "node"), f"{HOST}:{free_port()}"
     digest, backup = tmp_path / "rescue.digest", tmp_path / "backup"
     digest.write_text(run("acl", "digest", "rescue", COORD_PASSWORD="way-back").stdout)
@@ -165,16 +165,23 @@ def test_lockout_recovery_and_restore(tmp_path):
         request = urllib.request.Request(f"http://{http}/v1/backup", headers=bearer)
         with urllib.request.urlopen(request) as reply:  # noqa: S310
             backup.write_bytes(reply.read())
+        node.kill()
+        for directory in (node.directory, tmp_path / "new"):
+            said = run("restore", backup, "--dir", directory, "--replace", code=exits.CONFIG).stderr
+            assert all(it in said for it in ("tokens (1)", "--keep-tokens", "--revoke-tokens"))
+            assert not (directory / "quarantine").exists()
+        run("restore", backup, "--dir", tmp_path / "new", "--keep-tokens")
         for source, code in (
             ([node.directory], 0),
-            ([backup], exits.REFUSED),
+            ([node.directory, "--revoke-tokens"], exits.REFUSED),
+            ([backup, "--revoke-tokens"], exits.REFUSED),
             ([backup, "--keep-tokens"], 0),
         ):
             node.kill()
             done = run("restore", *source, "--dir", node.directory, "--replace", "--isolated")
             restart(*required)
 
-            assert ("revoked login tokens: 1" in done.stdout) == bool(code)
+            assert ("revoked login tokens: " in done.stdout) == bool(code)
             run("user", "list", code=code, COORD_AUTH=token, **here)
             new = run("token", "create", "root", COORD_AUTH="digest:root:remembered", **here)
             assert "root" in run("user", "list", COORD_AUTH=new.stdout.strip(), **here).stdout

@@ -81,9 +81,10 @@ async def voters_are(client: Client, wanted: set[int]) -> None:
         await client.sync("/")
 
 
-def restore_backup(source: Path, directory: Path) -> int:
+def restore_backup(source: Path, directory: Path, *options: str) -> int:
     """Run ``coord restore``, and return the revision after which the new cluster continues."""
     command = ["restore", str(source), "--dir", str(directory), "--session-wait", "0", "--json"]
+    command += options
     done = subprocess.run(
         [sys.executable, "-m", "coord", *command], check=True, capture_output=True, text=True
     )

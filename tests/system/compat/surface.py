@@ -95,6 +95,7 @@ COMMAND_LINES = (
     "coord cron --run-now /missing",
     "coord certs replace-ca --json start",
     "coord restore --json backup.snapshot --dir imported --replace --isolated",
+    "coord restore --json backup.snapshot --dir imported --replace --isolated --keep-tokens",
     "coord set-aside --json --dir imported",
     "coord set-aside --dir {data}",
     "coord load --json /loaded cli.json --from-path /cli --check",

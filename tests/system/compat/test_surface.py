@@ -24,6 +24,8 @@ ANNOUNCED = (
     # An interrupted job reported success.
     r"coord_client:exit_on_sigterm status default: was '0', is '143'",
     r"coord_client:run sigterm_status default: was '0', is '143'",
+    # A restore made revoked tokens valid again. This backup holds a token, so it is refused.
+    r"coord restore --json backup\.snapshot --dir imported --replace --isolated (exit code|keys).*",
 )
 """Deliberate breaks, each of which has an upgrade step in the changelog."""
 RELEASED = LAST_RELEASE.read("surface.json.gz")

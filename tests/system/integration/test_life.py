@@ -376,7 +376,7 @@ class Life:
         shutil.copy(self.desk.home / "coord.snapshot", host.home)
         await host.stop()
         line = command(manual("recovery#Restore a cluster"), "coord restore coord.snapshot")
-        await host.run(host.as_own(line) + " --session-wait 0")
+        await host.run(host.as_own(line) + " --keep-tokens --session-wait 0")
         host.start()
         await self.desk.poll("coord status", lambda it: "needs a decision" in it, codes=[0, 69])
         await self.applications[0].wait_writes()

@@ -84,7 +84,7 @@ async def test_cluster_is_restored_from_a_backup_after_losing_every_disk(
     for node in cluster.nodes.values():
         node.kill()
         node.wipe()
-    await _grow_again(cluster, restore_backup(backup, cluster[1].directory))
+    await _grow_again(cluster, restore_backup(backup, cluster[1].directory, "--keep-tokens"))
 
 
 async def test_cluster_is_restored_from_the_only_surviving_data_directory(
