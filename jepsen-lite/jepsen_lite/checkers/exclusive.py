@@ -134,7 +134,8 @@ def _unjudged(monitor: Monitor) -> list[str]:
         )
     if not all(monitor.matches(monitor.fenced_name, it) for it in monitor.with_tokens):
         notes.append(
-            f"Only the writes{on_name(monitor.fenced_name)} count for the test of fencing."
+            f"Only the writes{on_name(monitor.fenced_name)} count for the test of fencing. To test"
+            " the guards of other work, make another run with that work as the first --app-work."
         )
     return notes
 

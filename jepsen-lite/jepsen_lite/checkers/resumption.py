@@ -23,7 +23,7 @@ def check(ops: list[Op], monitor: Monitor) -> None:
     if overdue := [op for op in ops if op.f == "overdue" and op.key in monitor.named]:
         monitor.judgement.cannot_say(
             f"the work on {some([op.key for op in overdue])} must go on, and no copy resumed it"
-            f" within {overdue[0].value:g} s; check that a copy restarts all its jobs each time it"
-            " takes over, or raise --app-timeout if this work is only due less often. If it is"
-            " meant to end, leave it out of --app-work"
+            f" within {overdue[0].value:g} s; check that each copy restarts all its jobs after an"
+            " outage and each time it takes over, or raise --app-timeout if this work is only due"
+            " less often. If it is meant to end, leave it out of --app-work"
         )
