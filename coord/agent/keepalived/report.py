@@ -235,6 +235,22 @@ _NOTES: Final = (
         ),
     ),
     (
+        {"persistence", "UDP"},
+        (
+            "The agent turns on net.ipv4.vs.expire_nodest_conn, so that a client that reuses a port"
+            " leaves a stopped real server. All virtual servers of the host then end the"
+            " connections of a removed real server at once, also after the agent stops."
+        ),
+    ),
+    (
+        {"DR", "TUN"},
+        (
+            "The agent sets net.ipv4.vs.conn_reuse_mode to 2, so that a client that reuses a port"
+            " leaves a real server of weight 0. That applies to all virtual servers of the host,"
+            " and stays when the agent stops."
+        ),
+    ),
+    (
         {"vip"},
         (
             "For an IPv4 address, the agent turns on net.ipv4.conf.DEVICE.promote_secondaries, so"

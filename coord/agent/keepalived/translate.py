@@ -59,8 +59,8 @@ def translate(
     if any("priority" in each.keys and "preempt_after" not in each.keys for each in tables):
         names.add("nopreempt")
     names |= {each.keys["on_outage"] for each in tables if "on_outage" in each.keys}
-    if any("persistence" in each.keys.get("var", ()) for each in tables):
-        names.add("persistence")
+    for variables in (each.keys["var"] for each in tables if each.kind == "render"):
+        names |= {variables["forward"], variables["protocol"]} | variables.keys() & {"persistence"}
     if names & {"vip", "elect"} and root.find("virtual_server"):
         names.add("director")
     return Translation(tables, omissions(root), notes(names))

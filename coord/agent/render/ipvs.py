@@ -1,32 +1,52 @@
-"""The kernel setting that lets LVS drain a server of a persistent service.
+"""The kernel settings that let LVS drain a server.
 
 A server is drained by setting its weight to 0, because removing it would cut its open connections.
-Without the setting, IPVS still sends a persistent client to that server, and each new connection
-restarts the persistence timeout.
+By default, IPVS still sends that server its persistent clients, and some new connections that reuse
+a recent client port. The ``keepalived`` template says which virtual server needs which setting.
 
-coord changes the setting itself, because keepalived has no keyword for it. A keepalived script
-could change it, but ``keepalived -t`` rejects the script under the default script security options.
+coord changes the settings itself, because keepalived has no keywords for them. A keepalived script
+could change them, but ``keepalived -t`` rejects the script under the default script security
+options.
 """
 
 from __future__ import annotations
 
 import contextlib
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-SETTING: Final = "net.ipv4.vs.expire_quiescent_template=1"
-SETTING_FILE: Final = Path("/proc/sys/net/ipv4/vs/expire_quiescent_template")
-_REQUEST: Final = f"# coord render sets {SETTING}\n".encode()
+DIRECTORY: Final = Path("/proc/sys/net/ipv4/vs")
 
 
-def lacks_setting(rendered: bytes) -> bool:
-    """Whether the file asks for the setting but the setting is off. Raises OSError."""
-    # Until keepalived loads IPVS, the setting is absent and unneeded. A later update checks again.
-    with contextlib.suppress(FileNotFoundError):
-        return _REQUEST in rendered and SETTING_FILE.read_bytes().strip() == b"0"
-    return False
+class Setting(NamedTuple):
+    """A sysctl, which applies to all virtual servers in this network namespace."""
+
+    name: str
+    value: int
+    """The lowest value that has the wanted effect."""
+
+    def __str__(self) -> str:
+        return f"net.ipv4.vs.{self.name}={self.value}"
+
+    def is_lacking(self) -> bool:
+        """Whether the kernel has a lower value. Raises OSError."""
+        # Until keepalived loads IPVS, the file is absent and unneeded. A later update checks again.
+        with contextlib.suppress(FileNotFoundError):
+            return int((DIRECTORY / self.name).read_bytes()) < self.value
+        return False
+
+    def apply(self) -> None:
+        """Change the kernel's value. Raises OSError."""
+        (DIRECTORY / self.name).write_bytes(b"%d\n" % self.value)
 
 
-def apply_setting() -> None:
-    """Turn the setting on for all virtual servers in this network namespace. Raises OSError."""
-    SETTING_FILE.write_bytes(b"1\n")
+_SETTINGS: Final = (
+    Setting("conn_reuse_mode", 2),
+    Setting("expire_nodest_conn", 1),
+    Setting("expire_quiescent_template", 1),
+)
+
+
+def requested(rendered: bytes) -> list[Setting]:
+    """Return the settings that a rendered file asks for."""
+    return [each for each in _SETTINGS if f"# coord render sets {each}\n".encode() in rendered]

@@ -322,21 +322,23 @@ class _Renderer:
         return not (self.settings.reload or "keepalived" in directories)
 
     def prepare_kernel(self) -> None:
-        """Enable the kernel's IPVS setting if the file needs it and is in use."""
+        """Change the kernel's IPVS settings if the file needs them and is in use."""
         if self.error is not None or self.needs_reload:
             return
-        purpose = "so that persistent clients leave a draining server"
+        settings = ipvs.requested(self._latest)
+        wanted, purpose = " and ".join(map(str, settings)), "so that clients leave a drained server"
         try:
-            if ipvs.lacks_setting(self._latest):
-                if self._is_trial:
-                    text = f"not setting {ipvs.SETTING} for a file without a reload command"
-                    self._warn("sysctl_failed", f"{text}; to use it, set that by hand, {purpose}")
-                    return
-                ipvs.apply_setting()
-                self._report("sysctl_set", f"set {ipvs.SETTING}, {purpose}")
+            lacking = [each for each in settings if each.is_lacking()]
+            if lacking and self._is_trial:
+                text = f"not setting {wanted} for a file without a reload command"
+                self._warn("sysctl_failed", f"{text}; to use it, set that by hand, {purpose}")
+                return
+            for each in lacking:
+                each.apply()
+                self._report("sysctl_set", f"set {each}, {purpose}")
             self._problems.pop("sysctl_failed", None)
         except OSError as error:
-            message = f"cannot set {ipvs.SETTING}: {error.strerror}; set it with sysctl, {purpose}"
+            message = f"cannot set {wanted}: {error.strerror}; set that with sysctl, {purpose}"
             self._warn("sysctl_failed", message)
 
     @staticmethod

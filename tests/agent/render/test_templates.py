@@ -274,12 +274,54 @@ def test_keepalived_sends_nothing_to_a_service_that_is_all_draining(fleet):
     assert "sorry_server" not in words
 
 
+IPVS_DEFAULTS = {"conn_reuse_mode": 1, "expire_nodest_conn": 0, "expire_quiescent_template": 0}
+
+
 @pytest.fixture
-def setting(tmp_path, monkeypatch):
-    """A file that stands in for the IPVS sysctl, initially 0."""
-    monkeypatch.setattr(ipvs, "SETTING_FILE", tmp_path / "setting")
-    ipvs.SETTING_FILE.write_text("0\n")
-    return ipvs.SETTING_FILE
+def sysctls(tmp_path, monkeypatch):
+    """A directory that stands in for the IPVS sysctls, with the kernel's defaults."""
+    monkeypatch.setattr(ipvs, "DIRECTORY", tmp_path / "vs")
+    ipvs.DIRECTORY.mkdir()
+    for name, value in IPVS_DEFAULTS.items():
+        (ipvs.DIRECTORY / name).write_text(f"{value}\n")
+    return ipvs.DIRECTORY
+
+
+@pytest.fixture
+def setting(sysctls):
+    """The only sysctl that a persistent virtual server still lacks."""
+    (sysctls / "expire_nodest_conn").write_text("1\n")
+    return sysctls / "expire_quiescent_template"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("variables", "before", "changed"),
+    [
+        ({}, {}, {}),
+        ({"forward": "DR"}, {}, {"conn_reuse_mode": 2}),
+        ({"forward": "TUN"}, {}, {"conn_reuse_mode": 2}),
+        ({"forward": "DR"}, {"conn_reuse_mode": 3}, {}),
+        ({"protocol": "UDP"}, {}, {"expire_nodest_conn": 1}),
+        ({"persistence": "60"}, {}, {"expire_nodest_conn": 1, "expire_quiescent_template": 1}),
+    ],
+    ids=str,
+)
+async def test_a_client_that_reuses_a_port_can_leave_a_stopped_server(
+    client, sysctls, variables, before, changed
+):
+    """With its defaults, IPVS balances a reused port again only for TCP with NAT and without
+    persistence. The settings affect the whole host, so the others must keep their values.
+    """
+    for name, value in before.items():
+        (sysctls / name).write_text(f"{value}\n")
+    given = (("service", "web"), ("vip", "192.0.2.1"), *variables.items())
+    template = read_template("keepalived")
+
+    await Renderer(client, Path("out"), template, variables=given, reload="true").once()
+
+    found = {each.name: int(each.read_text()) for each in sysctls.iterdir()}
+    assert found == IPVS_DEFAULTS | before | changed
 
 
 def persistent(client, dest, persistence="60", **settings):
@@ -357,7 +399,7 @@ async def test_a_file_in_keepaliveds_directory_sets_the_sysctl_without_a_reload_
     trial = persistent(client, "keepalived")
     await trial.once()
     assert setting.read_text() == "0\n"
-    assert ipvs.SETTING in trial.said("sysctl_failed")[0]
+    assert "net.ipv4.vs.expire_quiescent_template=1" in trial.said("sysctl_failed")[0]
 
     Path(name).mkdir(parents=True)
     await persistent(client, f"{name}/once.conf").once()

@@ -495,14 +495,21 @@ def test_checkers_inherit_their_settings(run):
 
 
 def test_the_report_names_the_kernel_settings_that_the_agent_changes(run):
-    """They affect the whole host, and the guide's rollback has to undo the one for LVS."""
-    setting = "net.ipv4.vs.expire_quiescent_template"
+    """They affect the whole host, and the guide's rollback has to undo those for LVS."""
     guide = (Path(__file__).parents[3] / "docs/guide/keepalived.md").read_text(encoding="utf-8")
+    direct = LVS.replace("persistence_timeout 50", "")
+    nat = direct.replace("lb_kind DR", "lb_kind NAT")
 
-    assert setting in run(LVS).stderr
-    assert setting not in run(LVS.replace("persistence_timeout 50", "")).stderr
+    def named(text):
+        return set(re.findall(r"net\.ipv4\.vs\.(\w+)", text))
+
+    every = {"conn_reuse_mode", "expire_nodest_conn", "expire_quiescent_template"}
+    assert named(run(LVS).stderr) == every
+    assert named(run(direct).stderr) == {"conn_reuse_mode"}
+    assert named(run(nat).stderr) == set()
+    assert named(run(nat.replace("protocol TCP", "protocol UDP")).stderr) == {"expire_nodest_conn"}
     assert "promote_secondaries" in run(PAIR).stderr
-    assert f"sysctl -w {setting}=0" in guide.partition("### Going back with LVS")[2]
+    assert named(guide.partition("### Going back with LVS")[2]) == every
 
 
 @pytest.mark.needs("keepalived")
