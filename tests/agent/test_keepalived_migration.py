@@ -192,7 +192,8 @@ async def test_a_director_holds_the_address_from_the_reload_until_keepalived_sto
         config.write_text(DIRECTOR.format(demoted=demoted))
         keepalived = host.keepalived(config, stderr=subprocess.DEVNULL)
         _translate(host)
-        tables.write_text(tables.read_text().replace("/run/keepalived.pid", f"{config}.pid"))
+        # The main process stands in for the checker process, which needs LVS.
+        tables.write_text(tables.read_text().replace("/run/checkers.pid", f"{config}.pid"))
         await until(lambda: host.has(ADDRESS))
         demoted.unlink(missing_ok=True)
 

@@ -112,7 +112,7 @@ _RISKS: Final = (
         {"instance", "use_pid_dir"},
         (
             "the migration assumes one keepalived, with the unit keepalived and the file"
-            " /run/keepalived.pid; correct them in its steps, and in any check_cmd and reload"
+            " /run/checkers.pid; correct them in its steps, and in any check_cmd and reload"
         ),
     ),
     (
@@ -214,7 +214,7 @@ _NOTES: Final = (
         {"director"},
         (
             "LVS needs keepalived, so a check_cmd gives the role up while the process in"
-            " /run/keepalived.pid is not running. If the virtual servers are unused, delete them"
+            " /run/checkers.pid is not running. If the virtual servers are unused, delete them"
             " and translate the file again."
         ),
     ),

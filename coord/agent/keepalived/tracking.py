@@ -15,10 +15,11 @@ from coord.agent.shell import find_program
 _DELAY_MAX_S: Final = 10
 """An added delay, at startup or in noticing a failure, is a risk if it is longer than this."""
 _DEFINITIONS: Final = {"track_script": "vrrp_script", "track_process": "vrrp_track_process"}
-_KEEPALIVED_RUNS: Final = "read pid < /run/keepalived.pid && grep -q keepalived /proc/$pid/cmdline"
-"""A command that tests whether keepalived is running. Stopping keepalived removes its virtual
-servers, so the host must fail over, as under VRRP. `systemctl is-active` would time out, and cause
-a failover, while systemd is busy."""
+_KEEPALIVED_RUNS: Final = "read pid < /run/checkers.pid && grep -q keepalived /proc/$pid/cmdline"
+"""A command that tests whether keepalived's checker process is running. That process removes the
+virtual servers when it stops, so the host must fail over, as under VRRP. The main process can
+outlive it by five seconds, because it misses one of two children that exit together.
+`systemctl is-active` would time out, and cause a failover, while systemd is busy."""
 _WEIGHT: Final = (
     "priorities are fixed, so a host whose check fails gives up its role, even if no other host"
     " can take it; keep the check if such a host is of no use, and otherwise remove it"
