@@ -112,7 +112,7 @@ _RISKS: Final = (
         {"instance", "use_pid_dir"},
         (
             "the migration assumes one keepalived, with the unit keepalived and the file"
-            " /run/keepalived.pid; correct them in its steps, and in any check_cmd and reload"
+            " /run/checkers.pid; correct them in its steps, and in any check_cmd and reload"
         ),
     ),
     (
@@ -214,7 +214,7 @@ _NOTES: Final = (
         {"director"},
         (
             "LVS needs keepalived, so a check_cmd gives the role up while the process in"
-            " /run/keepalived.pid is not running. If the virtual servers are unused, delete them"
+            " /run/checkers.pid is not running. If the virtual servers are unused, delete them"
             " and translate the file again."
         ),
     ),
@@ -232,6 +232,22 @@ _NOTES: Final = (
             "The agent turns on net.ipv4.vs.expire_quiescent_template, so that persistent clients"
             " leave a real server of weight 0. That applies to all virtual servers of the host, and"
             " stays on when the agent stops."
+        ),
+    ),
+    (
+        {"persistence", "UDP"},
+        (
+            "The agent turns on net.ipv4.vs.expire_nodest_conn, so that a client that reuses a port"
+            " leaves a stopped real server. All virtual servers of the host then end the"
+            " connections of a removed real server at once, also after the agent stops."
+        ),
+    ),
+    (
+        {"DR", "TUN"},
+        (
+            "The agent sets net.ipv4.vs.conn_reuse_mode to 2, so that a client that reuses a port"
+            " leaves a real server of weight 0. That applies to all virtual servers of the host,"
+            " and stays when the agent stops."
         ),
     ),
     (
