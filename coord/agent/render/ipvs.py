@@ -22,17 +22,21 @@ class Setting(NamedTuple):
     """A sysctl, which applies to all virtual servers in this network namespace."""
 
     name: str
+    default: int
     value: int
-    """The lowest value that has the wanted effect."""
 
     def __str__(self) -> str:
         return f"net.ipv4.vs.{self.name}={self.value}"
 
     def is_lacking(self) -> bool:
-        """Whether the kernel has a lower value. Raises OSError."""
+        """Whether the kernel still has its default. Raises OSError.
+
+        Any other value is an operator's choice. For example, ``conn_reuse_mode=0`` avoids a delay
+        of one second for reused ports before Linux 5.9.
+        """
         # Until keepalived loads IPVS, the file is absent and unneeded. A later update checks again.
         with contextlib.suppress(FileNotFoundError):
-            return int((DIRECTORY / self.name).read_bytes()) < self.value
+            return int((DIRECTORY / self.name).read_bytes()) == self.default
         return False
 
     def apply(self) -> None:
@@ -41,9 +45,9 @@ class Setting(NamedTuple):
 
 
 _SETTINGS: Final = (
-    Setting("conn_reuse_mode", 2),
-    Setting("expire_nodest_conn", 1),
-    Setting("expire_quiescent_template", 1),
+    Setting("conn_reuse_mode", default=1, value=2),
+    Setting("expire_nodest_conn", default=0, value=1),
+    Setting("expire_quiescent_template", default=0, value=1),
 )
 
 

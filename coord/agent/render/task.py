@@ -325,19 +325,20 @@ class _Renderer:
         """Change the kernel's IPVS settings if the file needs them and is in use."""
         if self.error is not None or self.needs_reload:
             return
-        settings = ipvs.requested(self._latest)
-        wanted, purpose = " and ".join(map(str, settings)), "so that clients leave a drained server"
+        settings, purpose = ipvs.requested(self._latest), "so that clients leave a drained server"
         try:
-            lacking = [each for each in settings if each.is_lacking()]
-            if lacking and self._is_trial:
+            settings = [each for each in settings if each.is_lacking()]
+            if settings and self._is_trial:
+                wanted = " and ".join(map(str, settings))
                 text = f"not setting {wanted} for a file without a reload command"
                 self._warn("sysctl_failed", f"{text}; to use it, set that by hand, {purpose}")
                 return
-            for each in lacking:
+            for each in settings:
                 each.apply()
                 self._report("sysctl_set", f"set {each}, {purpose}")
             self._problems.pop("sysctl_failed", None)
         except OSError as error:
+            wanted = " and ".join(map(str, settings))
             message = f"cannot set {wanted}: {error.strerror}; set that with sysctl, {purpose}"
             self._warn("sysctl_failed", message)
 

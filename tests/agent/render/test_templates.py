@@ -302,6 +302,7 @@ def setting(sysctls):
         ({"forward": "DR"}, {}, {"conn_reuse_mode": 2}),
         ({"forward": "TUN"}, {}, {"conn_reuse_mode": 2}),
         ({"forward": "DR"}, {"conn_reuse_mode": 3}, {}),
+        ({"forward": "DR"}, {"conn_reuse_mode": 0}, {}),
         ({"protocol": "UDP"}, {}, {"expire_nodest_conn": 1}),
         ({"persistence": "60"}, {}, {"expire_nodest_conn": 1, "expire_quiescent_template": 1}),
     ],
@@ -400,6 +401,7 @@ async def test_a_file_in_keepaliveds_directory_sets_the_sysctl_without_a_reload_
     await trial.once()
     assert setting.read_text() == "0\n"
     assert "net.ipv4.vs.expire_quiescent_template=1" in trial.said("sysctl_failed")[0]
+    assert "expire_nodest_conn" not in trial.said("sysctl_failed")[0]  # It is already on.
 
     Path(name).mkdir(parents=True)
     await persistent(client, f"{name}/once.conf").once()
