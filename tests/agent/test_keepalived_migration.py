@@ -192,8 +192,9 @@ async def test_a_director_holds_the_address_from_the_reload_until_keepalived_sto
         config.write_text(DIRECTOR.format(demoted=demoted))
         keepalived = host.keepalived(config, stderr=subprocess.DEVNULL)
         _translate(host)
-        # The main process stands in for the checker process, which needs LVS.
-        tables.write_text(tables.read_text().replace("/run/checkers.pid", f"{config}.pid"))
+        # The main PID file stands in for that of the checker process, which needs LVS.
+        for name in ("/run/keepalived.pid", "/run/checkers.pid"):
+            tables.write_text(tables.read_text().replace(name, f"{config}.pid"))
         await until(lambda: host.has(ADDRESS))
         demoted.unlink(missing_ok=True)
 

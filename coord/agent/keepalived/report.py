@@ -111,8 +111,9 @@ _RISKS: Final = (
     (
         {"instance", "use_pid_dir"},
         (
-            "the migration assumes one keepalived, with the unit keepalived and the file"
-            " /run/checkers.pid; correct them in its steps, and in any check_cmd and reload"
+            "the migration assumes one keepalived, with the unit keepalived and the files"
+            " /run/keepalived.pid and /run/checkers.pid; correct them in its steps, and in any"
+            " check_cmd and reload"
         ),
     ),
     (
@@ -214,8 +215,8 @@ _NOTES: Final = (
         {"director"},
         (
             "LVS needs keepalived, so a check_cmd gives the role up while the process in"
-            " /run/checkers.pid is not running. If the virtual servers are unused, delete them"
-            " and translate the file again."
+            " /run/keepalived.pid is not running or /run/checkers.pid is missing. If the virtual"
+            " servers are unused, delete them and translate the file again."
         ),
     ),
     (

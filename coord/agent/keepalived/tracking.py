@@ -15,10 +15,14 @@ from coord.agent.shell import find_program
 _DELAY_MAX_S: Final = 10
 """An added delay, at startup or in noticing a failure, is a risk if it is longer than this."""
 _DEFINITIONS: Final = {"track_script": "vrrp_script", "track_process": "vrrp_track_process"}
-_KEEPALIVED_RUNS: Final = "read pid < /run/checkers.pid && grep -q keepalived /proc/$pid/cmdline"
-"""A command that tests whether keepalived's checker process is running. That process removes the
-virtual servers when it stops, so the host must fail over, as under VRRP. The main process can
-outlive it by five seconds, because it misses one of two children that exit together.
+_KEEPALIVED_RUNS: Final = (
+    "test -s /run/checkers.pid"
+    " && read pid < /run/keepalived.pid && grep -q keepalived /proc/$pid/cmdline"
+)
+"""A command that tests whether keepalived is running and has its virtual servers. Without them, the
+host must fail over, as under VRRP. The checker process removes them and its PID file when it stops,
+and the main process can outlive it by five seconds. A checker that crashes leaves both in place,
+so the host keeps forwarding, and keeps its role, until the main process restarts the checker.
 `systemctl is-active` would time out, and cause a failover, while systemd is busy."""
 _WEIGHT: Final = (
     "priorities are fixed, so a host whose check fails gives up its role, even if no other host"

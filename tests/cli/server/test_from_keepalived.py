@@ -390,25 +390,33 @@ def test_the_keepalived_check_fails_if_another_process_has_its_pid(run, name, pa
     words = [name, "-c", "echo $$; read line"]
     pipe = subprocess.PIPE
     with subprocess.Popen(words, executable="/bin/sh", stdin=pipe, stdout=pipe) as process:
-        Path("checkers.pid").write_bytes(process.stdout.readline())
+        pid = process.stdout.readline()
+        Path("keepalived.pid").write_bytes(pid)
+        Path("checkers.pid").write_bytes(pid)
         code = subprocess.call(["/bin/sh", "-c", check.replace("/run/", "")])
 
     assert (code == 0) == passes
 
 
 @pytest.mark.skipif(not Path("/proc/self").exists(), reason="the check reads /proc")
-def test_the_keepalived_check_fails_while_only_the_main_process_is_left(run):
-    """A stopping keepalived can stay for five seconds after its virtual servers are gone."""
+def test_the_keepalived_check_passes_only_while_the_virtual_servers_exist(run):
+    """A stopping keepalived can stay for five seconds after its virtual servers are gone. They
+    survive a crash of the checker process, which can happen on all directors at once.
+    """
     check = tomllib.loads(run(INSTANCE.format("") + LVS).stdout)["vip"][0]["check_cmd"]
     command = ["/bin/sh", "-c", check.replace("/run/", "")]
     words = ["/usr/sbin/keepalived", "-c", "echo $$; read line"]
     options = {"executable": "/bin/sh", "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(words, **options) as main:
         Path("keepalived.pid").write_bytes(main.stdout.readline())
+        Path("checkers.pid").touch()  # Newer versions create the file before they need a checker.
+        assert subprocess.call(command) != 0
         with subprocess.Popen(words, **options) as checker:
             Path("checkers.pid").write_bytes(checker.stdout.readline())
             assert subprocess.call(command) == 0
 
+        assert subprocess.call(command) == 0  # A crash leaves the file.
+        Path("checkers.pid").unlink()  # A stop removes it.
         assert subprocess.call(command) != 0
 
 
