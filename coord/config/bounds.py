@@ -59,6 +59,9 @@ def followed_defaults(
 
     def move(bound: _Bound, key: str, value: int) -> None:
         if key not in given and bound.is_broken(current):
+            if key == _SHORTEST:
+                # A heartbeat is not a limit. A mistaken one must not slow down every failover.
+                value = min(value, values[key])
             causes[key] = bound.low if key == bound.high else bound.high
             try:
                 current[key] = OPTIONS[key].parse(value)

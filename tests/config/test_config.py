@@ -309,8 +309,8 @@ def test_a_bad_value_is_refused_with_key_value_origin_and_rule(
             ("raft.heartbeat_ms", "raft.election_timeout_ms_min"),
         ),
         (
-            {"raft__heartbeat_ms": 200, "raft__election_timeout_ms_max": 500},
-            ("raft.election_timeout_ms_max", "default that follows raft.heartbeat_ms"),
+            {"raft__heartbeat_ms": 200},
+            ("raft.heartbeat_ms", "raft.election_timeout_ms_min (400ms, default)"),
         ),
         (
             {"raft__election_timeout_ms_min": 690, "raft__stuck_commit_ms": 700},
@@ -502,18 +502,10 @@ def test_the_client_variable_coord_tls_causes_a_warning_if_the_server_has_no_tls
             {"raft.election_timeout_ms_min": 700, "raft.stuck_commit_ms": 702},
             {"raft.election_timeout_ms_max": 701},
         ),
-        (
-            {"raft.heartbeat_ms": 250, "sessions.timeout_ms_min": 1_000},
-            {"raft.election_timeout_ms_min": 750, "raft.election_timeout_ms_max": 1_000},
-        ),
         ({"raft.stuck_commit_ms": 700}, {"raft.election_timeout_ms_max": 699}),
         (
-            {"raft.heartbeat_ms": 200},
-            {
-                "raft.election_timeout_ms_min": 800,
-                "raft.election_timeout_ms_max": 1_600,
-                "sessions.timeout_ms_min": 1_600,
-            },
+            {"raft.election_timeout_ms_min": 800},
+            {"raft.election_timeout_ms_max": 1_600, "sessions.timeout_ms_min": 1_600},
         ),
         (
             {"raft.election_timeout_ms_max": 2_000},
