@@ -51,7 +51,7 @@
 #   make test-compiled    the server's quick tests against an unoptimized compiled build
 #   make wheel            a compiled wheel in build/dist; COORD_COMPILED=0 for plain Python
 #   make bench            compare both builds with ZooKeeper and etcd and rewrite the performance
-#                         page and the README's figures; needs an idle machine for 65 minutes.
+#                         page and the README's figures; needs an idle machine for 50 minutes.
 #                         BENCH='--quick' or other options only print results
 #   make image            the container image coord:local (BASE=python:3.12-slim-bookworm),
 #                         compiled unless COORD_COMPILED=0

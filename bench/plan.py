@@ -58,8 +58,8 @@ ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
 class Scale:
     """How much is done. Times in seconds."""
 
-    rounds: int = 12
-    """Of the short loads. Each of three or four systems goes first equally often."""
+    rounds: int = 6
+    """Of the short loads."""
     seconds: float = 3.0
     warmup: float = 0.5
     jvm_warmup: int = 20
