@@ -34,7 +34,7 @@ PAGES = [ROOT / "README.md", ROOT / "docs/index.md", *sorted(ROOT.glob("docs/gui
 IMPORT_PATH = [str(ROOT), str(ROOT / "client"), sysconfig.get_path("purelib")]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"# ([\w/.]+\.(?:py|ini))\n")
-HOSTS = re.compile(r"127\.0\.0\.1:2181(,[\d.:]+)?")
+HOSTS = re.compile(r"127\.0\.0\.1:2181(,[\d.:]+)*")
 ENDLESS = re.compile(r"while True|run_forever|Event\(\)\.wait|async for|\.changes\(\)")
 
 
