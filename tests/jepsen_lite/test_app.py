@@ -333,6 +333,20 @@ def test_a_copy_that_leads_again_must_also_resume_its_other_work(run):
     assert re.match(r'UNKNOWN: .*the work on "item-\*" must go on', output), output
 
 
+@pytest.mark.parametrize(
+    ("form", "expected"),
+    [
+        ("correct", "VALID: "),
+        ("quitting", 'UNKNOWN: .*the work on "shard" must go on, and copy {}, which'),
+    ],
+)
+def test_each_copy_that_was_cut_off_or_paused_must_do_all_the_work(run, form, expected):
+    """Two copies need a turn, and there is one shard. The paused copy is healthy in both forms."""
+    options = "--copies=3", "--app-work=lead", "--app-work=shard", "--app-timeout=15"
+    output = run(f"python one_shard.py {form}", "app-partition,app-pause", *options, session_s=3)
+    assert re.match(expected.format(Path("first-loser").read_text()), output), output
+
+
 def test_the_test_of_fencing_aims_at_the_named_work(run):
     """Each copy also makes frequent writes under a name of its own, which must not be aimed at."""
     shard = """

@@ -123,6 +123,19 @@ def test_the_run_waits_for_exactly_the_named_work():
     assert resumption.missing(monitor, 20 * NS_PER_S) == ["once", "o*"]
 
 
+def test_the_work_of_another_copy_does_not_count_in_a_turn():
+    monitor = monitor_of(f"{TAKEOVER}, a begin lead", "lead", "shard")
+    assert resumption.missing(monitor, 0, "a") == ["shard"]
+    assert resumption.missing(monitor, 0, "b") == []
+
+
+def test_the_advice_for_a_leader_under_a_pattern_is_to_campaign_again():
+    result = judged(f"{START}, a kill, a exit, {END}", "lead*", "shard")
+    assert result.startswith("unknown")
+    assert "must campaign again" in result
+    assert "no more" not in result
+
+
 def test_the_time_without_a_leader_ignores_other_work():
     history = history_of(f"{START}, a kill, a exit, a start, b begin lead, {END}", "lead")
     assert exclusive.check(history).figures["longest_without_leader_s"] == 2
@@ -278,9 +291,10 @@ def test_check_says_how_to_test_fencing(tmp_path, capsys):
     assert "add app-pause to --faults" in capsys.readouterr().out
 
 
-def test_check_needs_a_copy_that_was_left_alone_with_all_the_work(tmp_path, capsys):
+@pytest.mark.parametrize("ending", [END, "t healed, a remove, a exit, c begin lead, t stop"])
+def test_check_needs_each_returned_copy_to_have_done_all_the_work(tmp_path, capsys, ending):
     """Copy a leads again, and copy c hides whether a would also take a shard."""
-    events = f"{TAKEOVER}, b kill, b exit, a begin lead, c begin shard, {END}"
+    events = f"{TAKEOVER}, b kill, b exit, a begin lead, c begin shard, {ending}"
     path = saved(tmp_path, events, "lead")
     assert cli.main(["check", path]) == 0
     assert cli.main(["check", path, "--app-work=lead", "--app-work=shard"]) == 3

@@ -38,6 +38,8 @@ class Copy:
         self.name = f"copy {number}"
         self.log_file = directory / f"copy-{number}.log"
         self.exits = 0
+        self.was_last_paused = False
+        """Whether the copy has been paused, and has not been cut off since."""
         self._command = command
         self._reports = reports
         self._network = NetworkState()
@@ -163,7 +165,7 @@ class Copy:
 
     def pause(self) -> None:
         self.mark("pause")
-        self._is_paused = True
+        self._is_paused = self.was_last_paused = True
         if self.tree:
             self.tree.pause()
 
@@ -175,6 +177,7 @@ class Copy:
 
     def disconnect(self) -> None:
         self.mark("disconnect")
+        self.was_last_paused = False
         self._network.lay(self, {(self.name, _CLUSTER): CUT, (_CLUSTER, self.name): CUT})
 
     def reconnect(self) -> None:

@@ -6,9 +6,10 @@ A fault on the leading copy therefore waits for a takeover.
 
 from __future__ import annotations
 
+import contextlib
 import random
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -110,6 +111,22 @@ async def inject(text: str, copy: Copy, reports: Reports, timeout_s: float) -> s
         kind.heal(copy)
     await wait_alone(reports)
     return evidence
+
+
+@contextlib.asynccontextmanager
+async def suspended(copies: list[Copy], reports: Reports) -> AsyncIterator[None]:
+    """Pause or cut off ``copies`` for the duration of the block. Each gets the fault that it had
+    last, because the program need not survive a kind of fault that --faults leaves out."""
+    with contextlib.ExitStack() as heals:
+        for copy in copies:
+            if copy.was_last_paused:
+                copy.pause()
+                heals.callback(copy.resume)
+            else:
+                copy.disconnect()
+                heals.callback(copy.reconnect)
+        yield
+    await wait_alone(reports)
 
 
 def standbys(copies: list[Copy], reports: Reports) -> list[Copy]:

@@ -117,21 +117,20 @@ class Reports:
                 return False
             await asyncio.sleep(POLL_S)
 
-    async def wait_resumed(self, within_s: float) -> None:
-        """Wait for work under each name or pattern of --app-work, and record those that have none
-        in time."""
+    async def wait_resumed(self, within_s: float, copy: str | None = None) -> None:
+        """Wait for ``copy`` to work under each name or pattern of --app-work, and record those that
+        have no work in time. None stands for any copy."""
         self.read()
         since_ns = self._latest_ns
 
         def missing() -> list[str]:
-            return [
-                it for it in resumption.missing(self.monitor, since_ns) if it not in self._overdue
-            ]
+            names = resumption.missing(self.monitor, since_ns, copy)
+            return [it for it in names if it not in self._overdue]
 
         if not await self.wait_until(lambda: not missing(), within_s):
             for name in missing():
                 self._overdue.add(name)
-                self._record(HARNESS, "overdue", name, within_s)
+                self._record(copy or HARNESS, "overdue", name, within_s)
 
     async def sleep(self, seconds: float) -> None:
         """Sleep, but return early once there is a verdict."""

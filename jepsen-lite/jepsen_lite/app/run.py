@@ -271,15 +271,16 @@ class AppRun(Run):
         if is_led:
             await reports.wait_resumed(timeout_s)
         can_hand_over = is_led and not self._has_missed_takeover
-        idle = await self._let_each_lead(copies, reports) if can_hand_over else None
+        idle = await self._give_turns(copies, reports) if can_hand_over else None
         if (idle or not is_led) and (advice := self._long_lease()):
             reports.problem(f"no copy led within {timeout_s:g} s; {advice}")
             return
         if (idle or not is_led) and await _term(cluster) != term:
             reports.problem(_UNSTEADY)
             return
-        if not is_led and not has_worked():
-            # The lock may have leaked, or its data may hold an expiry time. Wait to find out which.
+        if not is_led and not all(map(monitor.is_in_pattern, monitor.silent(healed_ns))):
+            # The lock may have leaked, or its data may hold an expiry time. Wait to find out which,
+            # except for the work of a pattern, where both make the run unknown.
             self._enter("waiting for a lease to expire")
             if await reports.wait_until(has_worked, _LEASE_TIMEOUTS * timeout_s):
                 reports.problem(
@@ -296,38 +297,39 @@ class AppRun(Run):
             await reports.wait_until(lambda: len(led()) > before, timeout_s)
         reports.mark(HARNESS, "stop")
 
-    async def _let_each_lead(self, copies: list[Copy], reports: Reports) -> Copy | None:
-        """Check that each copy that has not led since a partition or pause can lead, by killing its
-        rivals. Return a copy that does not lead even then, or None.
+    async def _give_turns(self, copies: list[Copy], reports: Reports) -> Copy | None:
+        """Check that each copy can lead and do the named work after a partition or pause. Return a
+        copy that does not lead even without a rival, or None.
+
+        A copy is killed once it has had its turn, or if it needs none. With several values of
+        --app-work, the others are suspended during a turn, because they would keep their shards or
+        hide that the copy has dropped its own.
         """
         monitor, timeout_s = reports.monitor, self.settings.app_timeout_s
-        waiting = [copy for copy in copies if monitor.must_lead_again(copy.name)]
+        has_several, lead_within_s = len(monitor.named) > 1, timeout_s
+        returned = monitor.returned if has_several else {}
+        waiting = [it for it in copies if it.name in returned or monitor.must_lead_again(it.name)]
 
         def leaders() -> list[Copy]:
             return [copy for copy in waiting if not monitor.must_lead_again(copy.name)]
 
-        if not waiting and len(monitor.named) > 1:
-            await self._leave_one_alone(copies, reports)
         while waiting and not reports.is_decided:
-            self._enter("waiting for each copy to lead again")
+            self._enter("waiting for each copy to work again")
             for copy in copies:
                 if copy not in waiting:
                     copy.remove()
-            if not await reports.wait_until(leaders, timeout_s):
+            if not await reports.wait_until(leaders, lead_within_s):
                 return waiting[0]
-            await reports.wait_resumed(timeout_s)
-            waiting = [copy for copy in waiting if copy not in leaders()]
+            if not (leader := next(iter(leaders()), None)):
+                break  # A verdict has ended the wait.
+            waiting.remove(leader)
+            if has_several:
+                async with faults.suspended(waiting, reports):
+                    await reports.wait_resumed(timeout_s, leader.name)
+                lead_within_s = 2 * timeout_s  # The next copy has to reconnect first.
+            else:
+                await reports.wait_resumed(timeout_s)
         return None
-
-    async def _leave_one_alone(self, copies: list[Copy], reports: Reports) -> None:
-        """Check that a copy that has led again after a partition or pause also does the other named
-        work. Its rivals would otherwise hide that it has dropped its shards or its consumer."""
-        if alone := next((it for it in copies if it.name in reports.monitor.returned), None):
-            self._enter("waiting for one copy to do all the work")
-            for copy in copies:
-                if copy is not alone:
-                    copy.remove()
-            await reports.wait_resumed(self.settings.app_timeout_s)
 
 
 async def _term(cluster: Cluster) -> int:

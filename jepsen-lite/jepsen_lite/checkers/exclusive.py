@@ -158,10 +158,22 @@ def _check_aim(history: History, ops: list[Op], monitor: Monitor) -> None:
         missing = [it for it in resumption.missing(monitor, removals[-1]) if it not in recorded]
         if missing:
             gaps.append(f"the run did not wait for the last copy to work on {some(missing)}")
-    elif monitor.returned and len(monitor.named) > 1 and len(recorded) < 2:
-        gaps.append("no copy had to do all the work alone after a partition or pause")
+    if len(monitor.named) > 1:
+        untested = [it for it in monitor.named if len(recorded) < 2 or it not in recorded]
+        gaps += [
+            f"{client(op)} did not have to do all the work alone after a partition or pause"
+            for op in monitor.returned.values()
+            if not all(_has_begun_after(op, monitor.works_on(it)) for it in untested)
+        ]
     if gaps:
         _ask_for_rerun(monitor, listed(gaps))
+
+
+def _has_begun_after(op: Op, works: list[Work]) -> bool:
+    """Whether the copy of ``op`` began one of ``works`` after ``op``."""
+    return any(
+        it.begin.process == op.process and it.begin.complete_ns > op.complete_ns for it in works
+    )
 
 
 def _ask_for_rerun(monitor: Monitor, gap: str) -> None:
@@ -218,12 +230,8 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
             _ask_for_rerun(monitor, f"it did not wait for work{on_name(name)}")
         elif stalled_s > waited_s / 3:
             judgement.cannot_say(f"{stall}, which may be why {silence}")
-        elif _is_in_pattern(monitor, name):
-            judgement.cannot_say(
-                f"{silence}; either the program has stopped this work, or there was no more of it."
-                " Check that each copy takes it up again after a lost session, supply work for the"
-                " whole run, and leave work that is meant to end out of --app-work"
-            )
+        elif monitor.is_in_pattern(name):
+            judgement.cannot_say(f"{silence}; {_advice_for_pattern(monitor, name)}")
         elif name is None and _may_have_run_out(history, works, until_ns):
             judgement.cannot_say(
                 f"{silence}, but the last work had ended without a fault; {SUPPLY_WORK}. If this"
@@ -267,10 +275,20 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
             accuse("no-leader", silence, name, waited_s, stop, healed, works[-1].begin)
 
 
-def _is_in_pattern(monitor: Monitor, name: str | None) -> bool:
-    """Whether ``name`` is a pattern of --app-work or matches one. Such work may be meant to end,
-    so its absence proves no violation."""
-    return any(monitor.is_pattern(it) and monitor.matches(it, name) for it in monitor.named)
+def _advice_for_pattern(monitor: Monitor, name: str | None) -> str:
+    """What to check when the work of a pattern has stopped. If the first value has matched only one
+    name, that is a leader's work, which does not run out as the items of a queue do."""
+    if name == monitor.first_name and len({it.begin.key for it in monitor.works_on(name)}) == 1:
+        return (
+            "each copy must campaign again after a lost session, or exit so that it is restarted."
+            " If it only takes longer, raise --app-timeout. If this work is meant to end, leave it"
+            " out of --app-work"
+        )
+    return (
+        "either the program has stopped this work, or there was no more of it. Check that each copy"
+        " takes it up again after a lost session, supply work for the whole run, and leave work"
+        " that is meant to end out of --app-work. If it only takes longer, raise --app-timeout"
+    )
 
 
 def _meets_server_fault(history: History, time_ns: int) -> bool:

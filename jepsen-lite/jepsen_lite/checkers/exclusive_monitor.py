@@ -109,8 +109,8 @@ class Monitor:
         """The ``idle`` event of a copy that did not lead again although it had no rival."""
         self.removed: set[object] = set()
         """The copies that were killed for good, so that another had to lead."""
-        self.returned: set[object] = set()
-        """The copies that were reconnected or resumed, and have not been restarted since."""
+        self.returned: dict[object, Op] = {}
+        """The latest ``reconnect`` or ``resume`` of each copy that was not restarted after it."""
         self.excused = 0
         self.faults_at_work: set[str] = set()
         """The events of ``HITS`` that have struck a leading copy."""
@@ -158,6 +158,11 @@ class Monitor:
         if wanted is None or wanted == name:
             return True
         return self.is_pattern(wanted) and fnmatchcase(str(name), wanted)
+
+    def is_in_pattern(self, name: str | None) -> bool:
+        """Whether ``name`` is a pattern of --app-work or matches one. Such work may be meant to
+        end, so its absence proves no violation."""
+        return any(self.is_pattern(it) and self.matches(it, name) for it in self.named)
 
     def of_copy(self, copy: object) -> list[Work]:
         return [work for work in self.active.values() if work.begin.process == copy]
@@ -212,7 +217,7 @@ class Monitor:
             self._faults.pop(op.process, None)
         if op.f in {"resume", "reconnect"}:
             self._disturbed.add(op.process)
-            self.returned.add(op.process)
+            self.returned[op.process] = op
         if op.f == "pause":
             self._excused_until_ns[op.process] = FOREVER
         elif op.f == "resume":
@@ -226,7 +231,8 @@ class Monitor:
         elif op.f == "start":
             self._starts[op.process] += 1
         elif op.f == "exit":
-            self.returned.discard(op.process)
+            if op.process not in self.removed:
+                self.returned.pop(op.process, None)
             for work in works:
                 self._end(work, op)
 
