@@ -33,6 +33,9 @@ SKIPPED = {
         "cli/test_user_text.py::test_get_escapes_on_a_terminal_only",
         "cli/test_user_text.py::test_notes_errors_and_changes_are_escaped",
     ),
+    "the test uses a Unix socket": (
+        "cli/server/test_backup.py::test_a_missing_socket_is_explained",
+    ),
     "the test gives a server's settings POSIX paths": (
         "cli/monitor/test_settings.py::test_secrets_and_paths_are_not_sent",
     ),
