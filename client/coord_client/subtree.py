@@ -154,7 +154,8 @@ class RecursiveDelete:
 async def delete_with_all_below(
     client: Deleter, path: str, version: int, timeout_s: float | None
 ) -> None:
-    """Delete the subtree at ``path``, retrying if children are added concurrently."""
+    """Delete the subtree at ``path``, which has been seen to exist. Retry if children are added
+    concurrently."""
     # Recursion would overflow on deep trees. The stack holds (path, times it was listed).
     stack = [(path, 0)]
     while stack:
@@ -165,9 +166,7 @@ async def delete_with_all_below(
                 await client.delete(current, version=expected, timeout_s=timeout_s)
                 continue
             except NoNodeError:
-                if current == path:
-                    raise
-                continue
+                continue  # For example, the server has deleted an emptied container.
             except NotEmptyError:
                 if listings == RACES_MAX:
                     raise

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 
 import pytest
@@ -10,8 +11,8 @@ from click.testing import CliRunner
 from coord.cli.root import root
 from coord.model.acl import READ, Acl
 from coord.testing import Cluster
-from coord_client import connect, sync
-from coord_client.errors import NoAuthError, NotEmptyError
+from coord_client import CreateMode, connect, sync
+from coord_client.errors import NoAuthError, NoNodeError, NotEmptyError
 from coord_client.subtree import DELETES_IN_FLIGHT, RACES_MAX
 
 
@@ -69,3 +70,24 @@ async def test_a_failed_delete_is_definite_only_if_it_deleted_nothing(coord_clus
             await client.delete("/top", recursive=True)
         assert not any([await client.exists(path) for path in deletable])
         assert raised.value.definite == (not deletable)
+
+
+@pytest.mark.slow
+async def test_recursive_delete_succeeds_if_the_server_deletes_the_emptied_container(
+    coord_cluster, monkeypatch
+):
+    async with connect(coord_cluster.hosts) as client:
+        await client.create("/top", mode=CreateMode.CONTAINER)
+        await client.create("/top/a")
+        delete = client.delete
+
+        async def delete_slowly(path, **options):
+            await delete(path, **options)
+            while await client.exists("/top"):
+                await asyncio.sleep(0.02)
+
+        monkeypatch.setattr(client, "delete", delete_slowly)
+        await delete("/top", recursive=True)
+
+        with pytest.raises(NoNodeError):
+            await delete("/top", recursive=True)
