@@ -11,6 +11,8 @@ from coord.model.types import SessionId
 from coord.node.peers.bootstrap import InitialMember
 from coord.raft.types import NodeId
 from coord.raft.violation import require
+from coord.session.expiry import GRACE_MS
+from coord.session.tracker import extension_ms_max
 from tests.system.sim import apps, bulk_and_user_programs, programs
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.chores import EndState, Setup
@@ -41,8 +43,7 @@ SETUP_TIMEOUT_MS: Final = 30_000
 ENOUGH_US: Final = 60 * US_PER_S
 """The time allowed after healing to complete the plan's ``operations_min``."""
 WRITABLE_US: Final = 8 * US_PER_S
-"""Ten election timeouts: the time allowed after healing for the cluster to serve its clients, or to
-expire the sessions of killed clients."""
+"""Ten election timeouts: the time allowed after healing for the cluster to serve its clients."""
 CONVERGED_US: Final = 24 * US_PER_S
 """Thirty election timeouts: the limit for all members to reach the same index and digest."""
 ROOM_US: Final = 200 * US_PER_MS
@@ -380,7 +381,7 @@ class Cluster:
         for client in clients:
             client.stopping = True
         self._until(lambda: all(c.is_idle for c in clients), WRITABLE_US, "answer everything")
-        self._until(lambda: not self._orphans(), WRITABLE_US, "end the sessions of the gone")
+        self._until(lambda: not self._orphans(), self._expired_us(), "end the sessions of the gone")
         reader = self._client(FINAL_READER, self.final, depth=2, think_ms=0)
         reader.start()
         self._until(lambda: self.final.is_done, self._served_us(), "read the end state")
@@ -396,6 +397,11 @@ class Cluster:
     def _served_us(self) -> int:
         """A client may have to try every server and wait ``patience_ms`` at each."""
         return WRITABLE_US + len(self.members) * self.plan.patience_ms * US_PER_MS
+
+    def _expired_us(self) -> int:
+        """A late report from a server that was cut off can extend a killed client's session."""
+        timeout_ms = self.plan.session_timeout_ms
+        return (timeout_ms + extension_ms_max(timeout_ms) + GRACE_MS) * US_PER_MS
 
     def _check_configurations(self) -> None:
         """Check that the converged members all have the same membership."""
