@@ -11,7 +11,6 @@ from coord.model.types import SessionId
 from coord.node.peers.bootstrap import InitialMember
 from coord.raft.types import NodeId
 from coord.raft.violation import require
-from coord.session.expiry import GRACE_MS
 from coord.session.tracker import extension_ms_max
 from tests.system.sim import apps, bulk_and_user_programs, programs
 from tests.system.sim.app_client import AppClient
@@ -401,7 +400,8 @@ class Cluster:
     def _expired_us(self) -> int:
         """A late report from a server that was cut off can extend a killed client's session."""
         timeout_ms = self.plan.session_timeout_ms
-        return (timeout_ms + extension_ms_max(timeout_ms) + GRACE_MS) * US_PER_MS
+        grace_ms = max(member.node.settings.grace_ms for member in self.running() if member.node)
+        return (timeout_ms + extension_ms_max(timeout_ms) + grace_ms) * US_PER_MS
 
     def _check_configurations(self) -> None:
         """Check that the converged members all have the same membership."""

@@ -5,12 +5,14 @@ A majority of the servers, called the core, is healed first and must make progre
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
 from coord.raft.violation import InvariantViolation
 from tests.system.sim.cluster import Cluster
-from tests.system.sim.healing import Settled, banish, choose_core
-from tests.system.sim.plan import Plan
+from tests.system.sim.healing import Settled, Stuck, banish, choose_core
+from tests.system.sim.plan import Knobs, Plan
 
 
 def _cluster(nodes: int, core: int) -> Cluster:
@@ -75,3 +77,23 @@ def test_settled_check_fails_if_a_healthy_leader_steps_down() -> None:
 
     with pytest.raises(InvariantViolation, match="healthy-leaders-stay"):
         settled.check()
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_killed_clients_session_may_last_as_long_as_the_rules_allow(is_late: bool) -> None:
+    """The session gets the largest extension, and slow elections lengthen the grace period."""
+    plan = Plan(1, clients=2, knobs=Knobs(election_ticks_min=40, election_ticks_max=80))
+    cluster = Cluster(plan)
+    cluster.prepare()
+    cluster.add_clients()
+    cluster.kernel.run_until(cluster.kernel.now_us + 500_000)
+    cluster.clients[0].vanish()
+    cluster.kernel.run_until(cluster.kernel.now_us + 500_000)
+    for member in cluster.running():
+        assert member.node is not None
+        tracker = member.node.liveness.expiry._policy._tracker
+        tracker.extend(60_000)
+        tracker.shift(2_000 if is_late else 0)
+
+    with pytest.raises(Stuck, match="end the sessions") if is_late else nullcontext():
+        cluster.settle()
