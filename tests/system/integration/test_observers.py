@@ -65,7 +65,10 @@ async def test_observer_serves_clients_and_votes_only_when_promoted(make_cluster
     await asyncio.to_thread(killed.wait_ready)
 
     # With the observer paused, every voter compacts its log beyond what was sent to the observer.
+    # The leader keeps the entries that a member lacks until it finds that member silent.
     observer.signal(signal.SIGSTOP)
+    leader = cluster[(await wait_status(killed, lambda it: it["leader"]))["leader"]]
+    await wait_status(leader, lambda it: it["members"][3]["is_silent"])
     async with connect(cluster.hosts) as client:
         await client.create("/bulk")
         for _ in range(80):  # more than the leader sends without an acknowledgement
