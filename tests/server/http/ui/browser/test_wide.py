@@ -30,9 +30,10 @@ def fill(client: SyncClient, parent: str, count: int) -> None:
 def test_with_100000_children_few_rows_are_rendered_and_the_last_updates_live(
     tab: Tab, client: SyncClient
 ) -> None:
-    fill(client, "/many", MANY)
-    page = tab.open("#/tree/many")
-    row(page, "many").get_by_text("100,000").wait_for()
+    """/zoo sorts just before /zookeeper, so the cursor passes no other test's protected znode."""
+    fill(client, "/zoo", MANY)
+    page = tab.open("#/tree/zoo")
+    row(page, "zoo").get_by_text("100,000").wait_for()
     page.get_by_role("tree").press("ArrowRight")
     row(page, "n-000000").wait_for()
     assert row(page, "n-000000").get_attribute("aria-setsize") == str(MANY)
@@ -40,13 +41,11 @@ def test_with_100000_children_few_rows_are_rendered_and_the_last_updates_live(
 
     page.get_by_role("tree").press("End")
     page.get_by_role("treeitem", selected=True, name=re.compile("^zookeeper")).wait_for()
-    # Earlier tests have left any number of znodes between /many and the end.
-    for _ in range(sum(name > "many" for name in client.children("/"))):
-        page.get_by_role("tree").press("ArrowUp")
+    page.get_by_role("tree").press("ArrowUp")
     row(page, f"n-{MANY - 1:06d}").wait_for()
     assert rows(page).count() < 100
 
-    client.set(f"/many/n-{MANY - 1:06d}", b"late")
+    client.set(f"/zoo/n-{MANY - 1:06d}", b"late")
     row(page, f"n-{MANY - 1:06d}").get_by_text("4 B").wait_for()
 
 
