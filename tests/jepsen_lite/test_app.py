@@ -347,6 +347,14 @@ def test_each_copy_that_was_cut_off_or_paused_must_do_all_the_work(run, form, ex
     assert re.match(expected.format(Path("first-loser").read_text()), output), output
 
 
+def test_a_later_restart_does_not_hide_that_a_copy_has_dropped_its_work(run):
+    """With two copies, the one that was cut off leads again when it is time for the kill."""
+    faults = "app-partition,app-term,app-kill"
+    options = "--app-work=lead", "--app-work=shard", "--app-timeout=15"
+    output = run("python one_shard.py quitting", faults, *options, session_s=3)
+    assert re.match('UNKNOWN: .*the work on "shard" must go on', output), output
+
+
 def test_the_test_of_fencing_aims_at_the_named_work(run):
     """Each copy also makes frequent writes under a name of its own, which must not be aimed at."""
     shard = """

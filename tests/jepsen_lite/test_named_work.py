@@ -291,7 +291,14 @@ def test_check_says_how_to_test_fencing(tmp_path, capsys):
     assert "add app-pause to --faults" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("ending", [END, "t healed, a remove, a exit, c begin lead, t stop"])
+@pytest.mark.parametrize(
+    "ending",
+    [
+        END,
+        "t healed, a remove, a exit, c begin lead, t stop",
+        f"a kill, a exit, c begin lead, c end shard, a start, a begin shard, {END}",
+    ],
+)
 def test_check_needs_each_returned_copy_to_have_done_all_the_work(tmp_path, capsys, ending):
     """Copy a leads again, and copy c hides whether a would also take a shard."""
     events = f"{TAKEOVER}, b kill, b exit, a begin lead, c begin shard, {ending}"

@@ -38,8 +38,6 @@ class Copy:
         self.name = f"copy {number}"
         self.log_file = directory / f"copy-{number}.log"
         self.exits = 0
-        self.was_last_paused = False
-        """Whether the copy has been paused, and has not been cut off since."""
         self._command = command
         self._reports = reports
         self._network = NetworkState()
@@ -52,7 +50,9 @@ class Copy:
         self.tree: ProcessTree | None = None
         """The copy's processes, or None while it is not running."""
         self._shutdown: Shutdown | None = None
-        self._is_paused = self._is_removed = False
+        self._is_paused = False
+        self._is_wanted = asyncio.Event()
+        self._is_wanted.set()
         self._confirmed_ns = self._sent_before_start = 0
 
     @property
@@ -98,8 +98,8 @@ class Copy:
             yield
 
     async def supervise(self) -> None:
-        """Keep the program running until it is removed. Cancellation kills the program."""
-        while not self._is_removed:
+        """Keep the program running, except while it is removed. Cancellation kills the program."""
+        while await self._is_wanted.wait():
             self.mark("start")
             self._sent_before_start = self.sent_bytes
             tree = self.tree = ProcessTree(self._command, self._environment, self.log_file)
@@ -148,12 +148,15 @@ class Copy:
             self.tree.kill()
 
     def remove(self) -> None:
-        """Kill the copy without restarting it."""
-        if not self._is_removed:
+        """Kill the copy, and do not restart it until :meth:`restore` is called."""
+        if self._is_wanted.is_set():
             self.mark("remove")
-            self._is_removed = True
+            self._is_wanted.clear()
             if self.tree:
                 self.tree.kill()
+
+    def restore(self) -> None:
+        self._is_wanted.set()
 
     def terminate(self, within_s: float = KILL_AFTER_S) -> None:
         """Send SIGTERM, and SIGKILL if the copy does not exit in time."""
@@ -165,7 +168,7 @@ class Copy:
 
     def pause(self) -> None:
         self.mark("pause")
-        self._is_paused = self.was_last_paused = True
+        self._is_paused = True
         if self.tree:
             self.tree.pause()
 
@@ -177,7 +180,6 @@ class Copy:
 
     def disconnect(self) -> None:
         self.mark("disconnect")
-        self.was_last_paused = False
         self._network.lay(self, {(self.name, _CLUSTER): CUT, (_CLUSTER, self.name): CUT})
 
     def reconnect(self) -> None:

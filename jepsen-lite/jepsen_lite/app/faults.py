@@ -6,12 +6,11 @@ A fault on the leading copy therefore waits for a takeover.
 
 from __future__ import annotations
 
-import contextlib
 import random
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from jepsen_lite.app import aiming, sessions
 from jepsen_lite.app.copies import Copy
@@ -72,6 +71,11 @@ def select(faults: tuple[str, ...]) -> list[str]:
     return [text for text in known if text in faults]
 
 
+def is_healed(text: str) -> bool:
+    """Whether the fault is a partition or pause, which the copy's processes may survive."""
+    return KINDS[text.partition(":")[0]].heal is not None
+
+
 def is_aimed(text: str, reports: Reports) -> bool:
     """Whether to delay this fault until the leader is about to write, to test fencing tokens."""
     monitor = reports.monitor
@@ -113,22 +117,6 @@ async def inject(text: str, copy: Copy, reports: Reports, timeout_s: float) -> s
     return evidence
 
 
-@contextlib.asynccontextmanager
-async def suspended(copies: list[Copy], reports: Reports) -> AsyncIterator[None]:
-    """Pause or cut off ``copies`` for the duration of the block. Each gets the fault that it had
-    last, because the program need not survive a kind of fault that --faults leaves out."""
-    with contextlib.ExitStack() as heals:
-        for copy in copies:
-            if copy.was_last_paused:
-                copy.pause()
-                heals.callback(copy.resume)
-            else:
-                copy.disconnect()
-                heals.callback(copy.reconnect)
-        yield
-    await wait_alone(reports)
-
-
 def standbys(copies: list[Copy], reports: Reports) -> list[Copy]:
     """Return the waiting copies, except those that have not led since a pause or partition."""
     monitor = reports.monitor
@@ -159,6 +147,18 @@ async def restart_standbys(
         if copy.tree and standbys([copy], reports) and not reports.is_decided:
             await restart(copy)
             restarted.append(copy.name)
+    await wait_restarted(copies, old, cluster, reports, timeout_s)
+    return f"restarted {', '.join(restarted)}" if restarted else ""
+
+
+async def wait_restarted(
+    copies: list[Copy],
+    old: list[dict[str, Any]] | None,
+    cluster: Cluster,
+    reports: Reports,
+    timeout_s: float,
+) -> None:
+    """Wait until the ``old`` sessions of ``copies`` have ended, and their new processes are up."""
     deadline_s = time.monotonic() + timeout_s
     if old is None:
         await reports.sleep(timeout_s / 2)
@@ -167,7 +167,6 @@ async def restart_standbys(
     await reports.wait_until(lambda: all(it.is_up for it in copies), deadline_s - time.monotonic())
     await reports.sleep(_REACT_S)
     await wait_alone(reports)
-    return f"restarted {', '.join(restarted)}" if restarted else ""
 
 
 async def finish_aimed(

@@ -54,6 +54,10 @@ class AppRun(Run):
     _session_s = 0.0
     """The longest timeout seen among the copies' sessions that own ephemeral znodes."""
     _ttl_s = 0.0
+    _returned: Copy | None = None
+    """With several values of --app-work, the copy that was last cut off or paused, until it has had
+    its turn alone."""
+    _returned_s = 0.0
 
     async def run(self) -> Result:
         """Run the test. Raises UnknownFaultError, ClusterError or OSError if cluster setup fails.
@@ -154,6 +158,8 @@ class AppRun(Run):
                     reports.mark(HARNESS, "clock")
                 await self.schedule.run_for(1.5 * settings.lasts_s)
             elif text == faults.STANDBY:
+                if not await self._test_returned(cluster, copies, reports):
+                    return
                 if waiting := faults.standbys(copies, reports):
                     fault = faults.restart_standbys(
                         waiting, cluster, reports, settings.app_timeout_s
@@ -177,6 +183,8 @@ class AppRun(Run):
         self, text: str, cluster: Cluster, copies: list[Copy], reports: Reports, rng: random.Random
     ) -> bool:
         """Inject a fault on a copy, and return whether the run can go on."""
+        if faults.is_healed(text) and not await self._test_returned(cluster, copies, reports):
+            return False
         timeout_s, term = self.settings.app_timeout_s, await _term(cluster)
         is_second_try = aiming.needs_second_try(reports)
         is_aimed = faults.is_aimed(text, reports)
@@ -184,13 +192,20 @@ class AppRun(Run):
             copy, fault = held.copy, faults.finish_aimed(held, cluster, reports, timeout_s)
         elif await self._wait_at_work(reports):
             copy = faults.choose(text, copies, reports, rng)
+            if copy is self._returned:
+                can_go_on = await self._test_returned(cluster, copies, reports)
+                return can_go_on and await self._inject(text, cluster, copies, reports, rng)
             fault = faults.inject(text, copy, reports, timeout_s)
         else:
             return False
-        if not await self._record(text, [copy], fault) and not reports.is_decided:
+        has_effect = await self._record(text, [copy], fault)
+        needs_turn = faults.is_healed(text) and len(reports.monitor.named) > 1
+        if needs_turn and not self._has_missed_takeover:
+            self._returned, self._returned_s = copy, time.monotonic()
+        if not has_effect and not reports.is_decided:
             await self._note_leases(cluster, copies)  # The earlier call may have missed a lease.
             self._explain_no_takeover(text, copy, copies, reports, await _term(cluster) == term)
-            self._has_missed_takeover = True
+            self._has_missed_takeover, self._returned = True, None
         elif aiming.needs_second_try(reports) and not is_second_try:
             await reports.sleep(self.settings.rests_s)
             if aiming.needs_second_try(reports):  # The stale write may have an outcome by now.
@@ -267,18 +282,13 @@ class AppRun(Run):
             return has_worked() and not any(work.successors for work in monitor.active.values())
 
         timeout_s, term = self.settings.app_timeout_s, await _term(cluster)
-        is_led = await reports.wait_until(has_recovered, timeout_s)
-        if is_led:
+        if await reports.wait_until(has_recovered, timeout_s):
             await reports.wait_resumed(timeout_s)
-        can_hand_over = is_led and not self._has_missed_takeover
-        idle = await self._give_turns(copies, reports) if can_hand_over else None
-        if (idle or not is_led) and (advice := self._long_lease()):
-            reports.problem(f"no copy led within {timeout_s:g} s; {advice}")
+            if not self._has_missed_takeover:
+                await self._give_turns(cluster, copies, reports, term)
+        elif not await self._may_blame(cluster, reports, term):
             return
-        if (idle or not is_led) and await _term(cluster) != term:
-            reports.problem(_UNSTEADY)
-            return
-        if not is_led and not all(map(monitor.is_in_pattern, monitor.silent(healed_ns))):
+        elif not all(map(monitor.is_in_pattern, monitor.silent(healed_ns))):
             # The lock may have leaked, or its data may hold an expiry time. Wait to find out which,
             # except for the work of a pattern, where both make the run unknown.
             self._enter("waiting for a lease to expire")
@@ -287,28 +297,46 @@ class AppRun(Run):
                     f"the work resumed more than {timeout_s:g} s after the faults were healed;"
                     " raise --app-timeout to three times the program's lease or period"
                 )
-        if idle:
-            idle.mark("idle", None, timeout_s)
-            # Restart the idle copy. If it still does not lead, the cause may be that the program
-            # cannot work without the copies that were killed.
-            led = partial(monitor.works_on, monitor.first_name)
-            before = len(led())
-            idle.kill()
-            await reports.wait_until(lambda: len(led()) > before, timeout_s)
         reports.mark(HARNESS, "stop")
 
-    async def _give_turns(self, copies: list[Copy], reports: Reports) -> Copy | None:
-        """Check that each copy can lead and do the named work after a partition or pause. Return a
-        copy that does not lead even without a rival, or None.
+    async def _test_returned(self, cluster: Cluster, copies: list[Copy], reports: Reports) -> bool:
+        """Give the returned copy its turn between two faults, and return whether the run can go on.
 
-        A copy is killed once it has had its turn, or if it needs none. With several values of
-        --app-work, the others are suspended during a turn, because they would keep their shards or
-        hide that the copy has dropped its own.
+        The next fault would restart the copy, which hides that it has dropped some work, or would
+        strike a second copy, whose turn would kill this one.
+        """
+        if not self._returned:
+            return True
+        timeout_s = self.settings.app_timeout_s
+        # Some mistakes show only if the copy has rivals when it reconnects.
+        await reports.sleep(self._returned_s + timeout_s / 3 - time.monotonic())
+        await faults.wait_alone(reports)
+        others = [it for it in copies if it is not self._returned]
+        old = await sessions.holding(cluster, others)
+        has_led = await self._give_turns(cluster, copies, reports, await _term(cluster))
+        await reports.wait_until(lambda: not any(it.tree for it in others), timeout_s)
+        if reports.is_decided or reports.monitor.idle:
+            return False
+        for copy in others:
+            copy.restore()
+        # An old session in a lock's queue would delay the next takeover until a paused copy's
+        # session has expired too. Its stale write would then be refused even without a guard.
+        await faults.wait_restarted(others, old, cluster, reports, timeout_s)
+        self._enter("running")
+        return has_led and not reports.is_decided
+
+    async def _give_turns(
+        self, cluster: Cluster, copies: list[Copy], reports: Reports, term: int
+    ) -> bool:
+        """Check that each copy can lead and do the named work after a partition or pause. Return
+        False if one does not lead even without a rival.
+
+        A copy is killed once it has had its turn, or if it needs none. The returned copy is thus
+        alone, so that no other keeps its shards or hides that this one has dropped its own.
         """
         monitor, timeout_s = reports.monitor, self.settings.app_timeout_s
-        has_several, lead_within_s = len(monitor.named) > 1, timeout_s
-        returned = monitor.returned if has_several else {}
-        waiting = [it for it in copies if it.name in returned or monitor.must_lead_again(it.name)]
+        alone, self._returned = self._returned, None
+        waiting = [alone] if alone else [it for it in copies if monitor.must_lead_again(it.name)]
 
         def leaders() -> list[Copy]:
             return [copy for copy in waiting if not monitor.must_lead_again(copy.name)]
@@ -318,18 +346,35 @@ class AppRun(Run):
             for copy in copies:
                 if copy not in waiting:
                     copy.remove()
-            if not await reports.wait_until(leaders, lead_within_s):
-                return waiting[0]
+            if not await reports.wait_until(leaders, timeout_s):
+                if await self._may_blame(cluster, reports, term):
+                    await self._blame_idle(waiting[0], reports)
+                return False
             if not (leader := next(iter(leaders()), None)):
                 break  # A verdict has ended the wait.
             waiting.remove(leader)
-            if has_several:
-                async with faults.suspended(waiting, reports):
-                    await reports.wait_resumed(timeout_s, leader.name)
-                lead_within_s = 2 * timeout_s  # The next copy has to reconnect first.
-            else:
-                await reports.wait_resumed(timeout_s)
-        return None
+            await reports.wait_resumed(timeout_s, leader.name if alone else None)
+        return True
+
+    async def _may_blame(self, cluster: Cluster, reports: Reports, term: int) -> bool:
+        """Whether the program is to blame that no copy has led. If not, record the other cause."""
+        if advice := self._long_lease():
+            reports.problem(f"no copy led within {self.settings.app_timeout_s:g} s; {advice}")
+        elif await _term(cluster) != term:
+            reports.problem(_UNSTEADY)
+        else:
+            return True
+        return False
+
+    async def _blame_idle(self, idle: Copy, reports: Reports) -> None:
+        monitor, timeout_s = reports.monitor, self.settings.app_timeout_s
+        idle.mark("idle", None, timeout_s)
+        # Restart the idle copy. If it still does not lead, the cause may be that the program cannot
+        # work without the copies that were killed.
+        led = partial(monitor.works_on, monitor.first_name)
+        before = len(led())
+        idle.kill()
+        await reports.wait_until(lambda: len(led()) > before, timeout_s)
 
 
 async def _term(cluster: Cluster) -> int:

@@ -151,7 +151,8 @@ def _check_aim(history: History, ops: list[Op], monitor: Monitor) -> None:
         spared = (name for name, hit in _HIT_OF_FAULT.items() if hit not in monitor.faults_at_work)
         if missed := [name for name in spared if name in faults]:
             gaps.append(f"no {listed(missed, 'or')} struck a copy at {work}")
-    copies = {op.process: op for op in ops if op.f in {"resume", "reconnect"}}
+    heals = [op for op in ops if op.f in {"resume", "reconnect"}]
+    copies = {op.process: op for op in heals}
     if idle := [client(op) for copy, op in copies.items() if monitor.must_lead_again(copy)]:
         gaps.append(f"{listed(idle)} did not have to {work} again after a partition or pause")
     if removals := [op.complete_ns for op in ops if op.f == "remove"]:
@@ -160,20 +161,22 @@ def _check_aim(history: History, ops: list[Op], monitor: Monitor) -> None:
             gaps.append(f"the run did not wait for the last copy to work on {some(missing)}")
     if len(monitor.named) > 1:
         untested = [it for it in monitor.named if len(recorded) < 2 or it not in recorded]
-        gaps += [
+        gaps += dict.fromkeys(
             f"{client(op)} did not have to do all the work alone after a partition or pause"
-            for op in monitor.returned.values()
-            if not all(_has_begun_after(op, monitor.works_on(it)) for it in untested)
-        ]
+            for op in heals
+            if not all(_has_taken_up(op, ops, monitor.works_on(it)) for it in untested)
+        )
     if gaps:
         _ask_for_rerun(monitor, listed(gaps))
 
 
-def _has_begun_after(op: Op, works: list[Work]) -> bool:
-    """Whether the copy of ``op`` began one of ``works`` after ``op``."""
-    return any(
-        it.begin.process == op.process and it.begin.complete_ns > op.complete_ns for it in works
-    )
+def _has_taken_up(heal: Op, ops: list[Op], works: list[Work]) -> bool:
+    """Whether the copy of ``heal`` began one of ``works`` afterwards, before the test ended it."""
+    later = (op for op in ops if op.process == heal.process and op.complete_ns > heal.complete_ns)
+    ends_ns = (op.complete_ns for op in later if op.f in {"kill", "terminate", "remove"})
+    end_ns = next(ends_ns, FOREVER)
+    begins = (it.begin for it in works if it.begin.process == heal.process)
+    return any(heal.complete_ns < op.complete_ns < end_ns for op in begins)
 
 
 def _ask_for_rerun(monitor: Monitor, gap: str) -> None:

@@ -108,9 +108,7 @@ class Monitor:
         self.idle: Op | None = None
         """The ``idle`` event of a copy that did not lead again although it had no rival."""
         self.removed: set[object] = set()
-        """The copies that were killed for good, so that another had to lead."""
-        self.returned: dict[object, Op] = {}
-        """The latest ``reconnect`` or ``resume`` of each copy that was not restarted after it."""
+        """The copies that were killed and are kept down, so that another has to lead."""
         self.excused = 0
         self.faults_at_work: set[str] = set()
         """The events of ``HITS`` that have struck a leading copy."""
@@ -217,7 +215,6 @@ class Monitor:
             self._faults.pop(op.process, None)
         if op.f in {"resume", "reconnect"}:
             self._disturbed.add(op.process)
-            self.returned[op.process] = op
         if op.f == "pause":
             self._excused_until_ns[op.process] = FOREVER
         elif op.f == "resume":
@@ -230,9 +227,8 @@ class Monitor:
             self.idle = op
         elif op.f == "start":
             self._starts[op.process] += 1
+            self.removed.discard(op.process)
         elif op.f == "exit":
-            if op.process not in self.removed:
-                self.returned.pop(op.process, None)
             for work in works:
                 self._end(work, op)
 
