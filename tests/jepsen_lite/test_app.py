@@ -341,7 +341,7 @@ def test_a_copy_that_leads_again_must_also_resume_its_other_work(run):
     ],
 )
 def test_each_copy_that_was_cut_off_or_paused_must_do_all_the_work(run, form, expected):
-    """Two copies need a turn, and there is one shard. The paused copy is healthy in both forms."""
+    """There is only one shard, and a healthy copy holds it until the turn."""
     options = "--copies=3", "--app-work=lead", "--app-work=shard", "--app-timeout=15"
     output = run(f"python one_shard.py {form}", "app-partition,app-pause", *options, session_s=3)
     assert re.match(expected.format(Path("first-loser").read_text()), output), output
@@ -353,6 +353,19 @@ def test_a_later_restart_does_not_hide_that_a_copy_has_dropped_its_work(run):
     options = "--app-work=lead", "--app-work=shard", "--app-timeout=15"
     output = run("python one_shard.py quitting", faults, *options, session_s=3)
     assert re.match('UNKNOWN: .*the work on "shard" must go on', output), output
+
+
+def test_the_fault_after_a_turn_waits_for_copies_that_are_slow_to_campaign(run, tmp_path):
+    """Otherwise a paused leader's session could expire before it has a successor, which would leave
+    fencing untested."""
+    warm_up = "        await client.exists('/config')\n        await asyncio.sleep(8)\n"
+    edit("one_shard.py", "        shard = ", f"{warm_up}        shard = ")
+    options = "--app-work=lead", "--app-work=shard", "--app-timeout=20"
+    output = run("python one_shard.py correct", "app-partition,app-pause", *options, session_s=3)
+    assert output.startswith("VALID: "), output
+    (history,) = tmp_path.glob("*/history.jsonl")
+    latest_ns = {op.f: op.complete_ns for op in history_file.read(history).ops}
+    assert latest_ns["pause"] - latest_ns["start"] > 8e9
 
 
 def test_the_test_of_fencing_aims_at_the_named_work(run):

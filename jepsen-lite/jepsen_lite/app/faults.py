@@ -157,15 +157,17 @@ async def wait_restarted(
     cluster: Cluster,
     reports: Reports,
     timeout_s: float,
+    startup_s: float = 0.0,
 ) -> None:
-    """Wait until the ``old`` sessions of ``copies`` have ended, and their new processes are up."""
+    """Wait until the ``old`` sessions of ``copies`` have ended, and their new processes are up.
+    Then allow ``startup_s`` more, because an old session may have held up a copy's start."""
     deadline_s = time.monotonic() + timeout_s
     if old is None:
         await reports.sleep(timeout_s / 2)
     elif not reports.is_decided:
         await sessions.wait_ended(cluster, {each["session"] for each in old}, timeout_s)
     await reports.wait_until(lambda: all(it.is_up for it in copies), deadline_s - time.monotonic())
-    await reports.sleep(_REACT_S)
+    await reports.sleep(startup_s + _REACT_S)
     await wait_alone(reports)
 
 

@@ -58,6 +58,8 @@ class AppRun(Run):
     """With several values of --app-work, the copy that was last cut off or paused, until it has had
     its turn alone."""
     _returned_s = 0.0
+    _startup_s = 0.0
+    """How long the program took at the start of the run to connect and begin its work."""
 
     async def run(self) -> Result:
         """Run the test. Raises UnknownFaultError, ClusterError or OSError if cluster setup fails.
@@ -124,7 +126,9 @@ class AppRun(Run):
         def is_failing() -> bool:
             return all(copy.exits >= FAILED_STARTS_MAX for copy in copies)
 
+        since_s = time.monotonic()
         await reports.wait_until(lambda: is_ready() or is_failing(), self.settings.app_timeout_s)
+        self._startup_s = time.monotonic() - since_s
         if not reports.is_decided and not is_ready():
             if is_failing():
                 reports.problem("the program keeps exiting")
@@ -319,9 +323,10 @@ class AppRun(Run):
             return False
         for copy in others:
             copy.restore()
-        # An old session in a lock's queue would delay the next takeover until a paused copy's
-        # session has expired too. Its stale write would then be refused even without a guard.
-        await faults.wait_restarted(others, old, cluster, reports, timeout_s)
+        # A copy that has connected but does not campaign yet, or an old session in a lock's queue,
+        # would delay the next takeover until a paused copy's session has expired too. Its stale
+        # write would then fail even without a guard.
+        await faults.wait_restarted(others, old, cluster, reports, timeout_s, self._startup_s)
         self._enter("running")
         return has_led and not reports.is_decided
 
