@@ -55,8 +55,8 @@ class AppRun(Run):
     """The longest timeout seen among the copies' sessions that own ephemeral znodes."""
     _ttl_s = 0.0
     _returned: Copy | None = None
-    """With several values of --app-work, the copy that was last cut off or paused, until it has had
-    its turn alone."""
+    """With several values of --app-work, the copy that was last cut off or paused, while it needs a
+    turn alone."""
     _returned_s = 0.0
     _startup_s = 0.0
     """How long the program took at the start of the run to connect and begin its work."""
@@ -157,13 +157,17 @@ class AppRun(Run):
             await self._note_leases(cluster, copies)
             if not await self._wait_at_work(reports):
                 return
+            returned = self._returned
+            if text in {None, faults.STANDBY} and not await self._test_returned(
+                cluster, copies, reports
+            ):
+                return
             if text is None:
+                self._returned = returned  # Another turn shows what the server faults do to it.
                 if any(name.startswith("clock") for name in settings.faults):
                     reports.mark(HARNESS, "clock")
                 await self.schedule.run_for(1.5 * settings.lasts_s)
             elif text == faults.STANDBY:
-                if not await self._test_returned(cluster, copies, reports):
-                    return
                 if waiting := faults.standbys(copies, reports):
                     fault = faults.restart_standbys(
                         waiting, cluster, reports, settings.app_timeout_s
@@ -306,7 +310,7 @@ class AppRun(Run):
     async def _test_returned(self, cluster: Cluster, copies: list[Copy], reports: Reports) -> bool:
         """Give the returned copy its turn between two faults, and return whether the run can go on.
 
-        The next fault would restart the copy, which hides that it has dropped some work, or would
+        The next fault could end the copy's process, which hides that it has dropped some work, or
         strike a second copy, whose turn would kill this one.
         """
         if not self._returned:

@@ -7,7 +7,7 @@ pattern that does not come back. The work may only be due less often, so the ver
 from __future__ import annotations
 
 from jepsen_lite.checkers.exclusive_monitor import HARNESS, Monitor
-from jepsen_lite.history import Op
+from jepsen_lite.history import NS_PER_S, Op
 from jepsen_lite.wording import client, some
 
 
@@ -26,12 +26,15 @@ def check(ops: list[Op], monitor: Monitor) -> None:
     if overdue := [op for op in ops if op.f == "overdue" and op.key in monitor.named]:
         first = overdue[0]
         names = some([op.key for op in overdue if op.process == first.process])
-        failure = f"{client(first)}, which had been cut off or paused, did not do it alone"
-        if first.process == HARNESS:
-            failure = "no copy resumed it"
+        failure = f"no copy resumed it within {first.value:g} s"
+        if first.process != HARNESS:
+            at_s = (first.complete_ns - ops[0].complete_ns) / NS_PER_S
+            failure = (
+                f"{client(first)}, which had been cut off or paused, did not do it alone within"
+                f" {first.value:g} s, in the turn that ended at {at_s:.0f} s"
+            )
         monitor.judgement.cannot_say(
-            f"the work on {names} must go on, and {failure}"
-            f" within {first.value:g} s; check that each copy restarts all its jobs after an"
-            " outage and each time it takes over, or raise --app-timeout if this work is only due"
-            " less often. If it is meant to end, leave it out of --app-work"
+            f"the work on {names} must go on, and {failure}; check that each copy restarts all its"
+            " jobs after an outage and each time it takes over, or raise --app-timeout if this work"
+            " is only due less often. If it is meant to end, leave it out of --app-work"
         )
