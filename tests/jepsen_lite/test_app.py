@@ -363,12 +363,21 @@ def test_the_fault_after_a_turn_waits_for_copies_that_are_slow_to_campaign(run, 
     fencing untested."""
     warm_up = "        await client.exists('/config')\n        await asyncio.sleep(8)\n"
     edit("one_shard.py", "        shard = ", f"{warm_up}        shard = ")
-    options = "--app-work=lead", "--app-work=shard", "--app-timeout=20"
+    options = "--app-work=lead", "--app-work=shard", "--app-timeout=25"
     output = run("python one_shard.py correct", "app-partition,app-pause", *options, session_s=3)
     assert output.startswith("VALID: "), output
     (history,) = tmp_path.glob("*/history.jsonl")
     latest_ns = {op.f: op.complete_ns for op in history_file.read(history).ops}
     assert latest_ns["pause"] - latest_ns["start"] > 8e9
+
+
+def test_a_correct_copy_passes_a_turn_before_and_after_the_server_faults(run, tmp_path):
+    options = "--app-work=lead", "--app-work=shard", "--app-timeout=20"
+    output = run("python one_shard.py correct", "app-partition,kill:all", *options, session_s=3)
+    assert output.startswith("VALID: "), output
+    (history,) = tmp_path.glob("*/history.jsonl")
+    events = [op.f for op in history_file.read(history).ops if op.f in {"remove", "healed"}]
+    assert events == ["remove", "healed", "remove"]
 
 
 def test_the_test_of_fencing_aims_at_the_named_work(run):

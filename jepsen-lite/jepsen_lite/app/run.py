@@ -163,10 +163,11 @@ class AppRun(Run):
             ):
                 return
             if text is None:
-                self._returned = returned  # Another turn shows what the server faults do to it.
                 if any(name.startswith("clock") for name in settings.faults):
                     reports.mark(HARNESS, "clock")
                 await self.schedule.run_for(1.5 * settings.lasts_s)
+                # Another turn shows what the server faults have done to the copy.
+                self._returned, self._returned_s = returned, time.monotonic()
             elif text == faults.STANDBY:
                 if waiting := faults.standbys(copies, reports):
                     fault = faults.restart_standbys(
@@ -346,6 +347,9 @@ class AppRun(Run):
         monitor, timeout_s = reports.monitor, self.settings.app_timeout_s
         alone, self._returned = self._returned, None
         waiting = [alone] if alone else [it for it in copies if monitor.must_lead_again(it.name)]
+        # A copy that has led again passes the first wait at once, and may still have to take over.
+        has_led = alone and not monitor.must_lead_again(alone.name)
+        resume_within_s = 2 * timeout_s if has_led else timeout_s
 
         def leaders() -> list[Copy]:
             return [copy for copy in waiting if not monitor.must_lead_again(copy.name)]
@@ -362,7 +366,7 @@ class AppRun(Run):
             if not (leader := next(iter(leaders()), None)):
                 break  # A verdict has ended the wait.
             waiting.remove(leader)
-            await reports.wait_resumed(timeout_s, leader.name if alone else None)
+            await reports.wait_resumed(resume_within_s, leader.name if alone else None)
         return True
 
     async def _may_blame(self, cluster: Cluster, reports: Reports, term: int) -> bool:
