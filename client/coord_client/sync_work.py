@@ -259,9 +259,10 @@ class SyncWorkQueue(Cancellable):
         through outages, and raises the queue's permanent errors, such as NoAuthError and
         ForeignPathError.
 
-        A thread cannot be cancelled, so a long handler must return once ``is_held`` is False, as it
-        is after a loss, a cancellation or a shutdown. Its job is then returned. This call waits for
-        all handlers, and acknowledges the job of one that finishes without seeing that request.
+        A thread cannot be cancelled, so a long handler must return once ``job.is_held`` is False,
+        as it is after a loss, a cancellation or a shutdown. Its job is then returned. This call
+        waits for all handlers, and acknowledges the job of one that finishes without seeing that
+        request. To give up for another reason, such as a lost lock, call ``job.release()``.
         """
         check_function("handler", handler)
         workers = QueueWorkers(self._client, self._inner, concurrency)

@@ -12,8 +12,19 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from coord_client import Client, LeaderElection, Lock, Partitioner, Scheduler, errors, processes
+from coord_client import (
+    Client,
+    ConnectionState,
+    LeaderElection,
+    Lock,
+    Partitioner,
+    Scheduler,
+    errors,
+    processes,
+)
 from coord_client.sync import SyncClient, per_process
+from tests.support.client.helpers import client_of
+from tests.support.client.virtual import in_virtual_time
 from tests.support.polling import HANG_AFTER_S, wait_until
 
 RECIPES = {
@@ -343,3 +354,20 @@ async def test_run_forever_returns_once_the_client_has_closed(cluster):
     await LeaderElection(client, "/e", "me").run_forever(work)
     await Partitioner(client, "/p", ["p"], "me").run_forever(work)
     await Scheduler(client, "/s", every_s=1).run_forever(work)
+
+
+@in_virtual_time
+async def test_a_close_that_is_cancelled_with_all_tasks_leaves_no_session_alive(cluster):
+    """The client stayed connected and kept its locks, and later calls of close did nothing."""
+    for turns in range(1, 12):
+        async with client_of(cluster) as client:
+            await Lock(client, "/lock").acquire()
+            before = asyncio.all_tasks()
+            closing = asyncio.create_task(client.close())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            for task in (cancelled := asyncio.all_tasks() - before):
+                task.cancel()
+            await asyncio.wait([closing, *cancelled])
+        await asyncio.sleep(60)
+        assert (client.state, cluster.sessions) == (ConnectionState.CLOSED, {}), turns
