@@ -382,8 +382,15 @@ def service(items, shards=("shard-1", "shard-2"), later="t start"):
         (service(["plan1", "plan2"], ["eu"]), "eu* pla[n] plan[0-9]*"),
         (service(["3fa85f64", "c9bf9e57"], []), "plan* [0-9]*"),
         (service(["a[\x1b-1", "a[\x1b-2"], ["x\x9b*"]), "plan* x?[*]* a[[]?-*"),
+        (service(["once"], ["a-lead", "a-eu", "a-us"]), "a-eu* a-lead* a-us* plan*"),
+        (service(["a-sweep", "a-sweep"], ["a-lead"]), "a-lead* a-sweep* plan*"),
+        (service(["a-migrate"], ["a-lead"]), "a-lead* plan*"),
+        (service(["to-ann", "to-bob", "to-bob", "to-eve"], []), "plan* to-*"),
     ],
-    ids=["stable", "removed", "rotating", "dead", "periodic", "prefix", "ids", "unprintable"],
+    ids=[
+        *("stable", "removed", "rotating", "dead", "periodic", "prefix", "ids", "unprintable"),
+        *("leader-and-shards", "leader-and-job", "leader-and-migration", "items-without-numbers"),
+    ],
 )
 def test_the_proposal_names_permanent_work_and_has_patterns_for_the_rest(events, proposed):
     options = exclusive.check(history_of(events)).proposed_options
@@ -398,8 +405,9 @@ def test_the_proposal_names_permanent_work_and_has_patterns_for_the_rest(events,
         ("a begin w1, b begin w2, b end w2, b begin w2, b end w2, a kill, a exit", "plan*"),
         ("a begin w1, b begin w2, b end w2, a kill, a exit", "plan* w*"),
         ("a kill, a exit, a begin w1, b begin w2", "plan* w*"),
+        ("a begin w-a, b begin w-b, a kill, a exit, a begin w-a", "plan*"),
     ],
-    ids=["numbers", "pids", "periodic", "queue", "no-fault"],
+    ids=["numbers", "pids", "periodic", "queue", "no-fault", "words"],
 )
 def test_the_proposal_omits_names_that_belong_to_one_copy_each(events, proposed):
     """No copy takes such work over, so each fault that aimed at it would make the run unknown."""

@@ -11,8 +11,15 @@ import pytest
 from coord.model.limits import TXN_OPERATIONS_MAX
 from coord.testing import Cluster
 from coord_client import CreateMode, connect
-from jepsen_lite.app import sessions, turns
+from jepsen_lite.app import faults, sessions, turns
 from jepsen_lite.app.faults import SERVERS
+from jepsen_lite.app.reports import Reports
+from jepsen_lite.checkers import resumption
+from jepsen_lite.checkers.exclusive_monitor import Monitor
+from jepsen_lite.history import History
+from jepsen_lite.history_file import Writer
+from jepsen_lite.recorder import Recorder, now_ns
+from tests.support.polling import HANG_AFTER_S
 
 
 @pytest.mark.parametrize(
@@ -37,6 +44,53 @@ def test_a_turn_comes_before_a_fault_that_could_hide_dropped_work(
     assert turns.is_due("returned", fault, target) is is_due
     assert turns.is_repeated_after(fault) is is_repeated
     assert not turns.is_due(None, fault, target)
+
+
+@pytest.fixture
+def reports(tmp_path):
+    with Writer(tmp_path / "history.jsonl", History(model="app")) as writer:
+        yield Reports(tmp_path / "reports.txt", 2, Recorder(writer), Monitor())
+
+
+def record(reports, events):
+    for event in events.split(", "):
+        reports.mark(*event.split())
+
+
+RETURNED = "a begin x, a effect x, a disconnect, a end x, a reconnect, a begin x, a failed x"
+
+
+@pytest.mark.parametrize(
+    ("fault", "later", "is_blamed"),
+    [
+        ("app-term", "a failed x", True),
+        ("app-kill:any", "a failed x", True),
+        ("app-pause", "a failed x", False),
+        ("app-term", "a effect x", False),
+        ("app-term", "a end x", False),
+    ],
+)
+async def test_a_returned_leader_must_write_before_it_is_restarted(
+    reports, fault, later, is_blamed
+):
+    """With two copies, a leader that could not write in its second term was valid."""
+    record(reports, f"{RETURNED}, {later}")
+    await faults.wait_writes(fault, reports, 0)
+    assert bool(reports.overdue) is is_blamed
+
+
+@pytest.mark.parametrize(("write", "is_restarted"), [("failed", False), ("effect", True)])
+def test_a_standby_that_could_not_write_again_is_not_restarted(reports, write, is_restarted):
+    record(reports, f"{RETURNED}, a {write} x, a end x")
+    assert bool(faults.standbys([SimpleNamespace(name="a")], reports)) is is_restarted
+
+
+async def test_a_slow_writer_gets_time_for_its_second_write_before_a_server_fault(reports):
+    """It was taken for a leader that writes once, and was valid if the fault ended its writes."""
+    record(reports, "a begin x, a effect x")
+    asyncio.get_running_loop().call_soon(record, reports, "a effect x")
+    await faults.wait_writes(SERVERS, reports, HANG_AFTER_S)
+    assert resumption.unwritten(reports.monitor, now_ns() + 10**9) == [None]
 
 
 @pytest.mark.parametrize(

@@ -110,9 +110,9 @@ async def choose(
     monitor = reports.monitor
     running = [copy for copy in copies if copy.tree]
     if text.endswith(":any") and running:
-        # Avoid copies that have not led since a pause or partition: a restart would hide that they
-        # stopped campaigning.
-        return rng.choice([it for it in running if not monitor.must_lead_again(it.name)] or running)
+        # Avoid copies that have not resumed since a pause or partition: a restart would hide that
+        # they stopped campaigning, or cannot write.
+        return rng.choice([it for it in running if monitor.has_resumed(it.name)] or running)
     if leaders := [copy for copy in copies if monitor.leading(copy.name)]:
         return rng.choice(leaders)
     return await aiming.stop_at_work(copies, reports, timeout_s)
@@ -156,11 +156,9 @@ async def inject(text: str, copy: Copy, reports: Reports, timeout_s: float) -> s
 
 
 def standbys(copies: list[Copy], reports: Reports) -> list[Copy]:
-    """Return the waiting copies, except those that have not led since a pause or partition."""
+    """Return the waiting copies, except those that have not resumed since a pause or partition."""
     monitor = reports.monitor
-    return [
-        it for it in copies if not (monitor.leading(it.name) or monitor.must_lead_again(it.name))
-    ]
+    return [it for it in copies if monitor.has_resumed(it.name) and not monitor.leading(it.name)]
 
 
 async def restart_standbys(
@@ -253,6 +251,27 @@ class _Takeover:
             if is_wanted(begin.key) and (begin.process != self._copy.name or has_restarted):
                 return f"{begin.process} took over"
         return ""
+
+
+async def wait_writes(text: str, reports: Reports, timeout_s: float) -> None:
+    """Wait for the writes whose absence the fault ``text`` would hide.
+
+    Work that writes once in a term need not write after a server fault, so a slow writer first gets
+    the time for its second write. A restart would cure a leader that cannot write in its new term.
+    """
+    monitor = reports.monitor
+    if text == SERVERS:
+        works = set(monitor.written_once())
+        await reports.wait_until(lambda: works.isdisjoint(monitor.written_once()), timeout_s)
+    elif text != STANDBY and not is_healed(text) and len(monitor.named) < 2:  # Else it gets a turn.
+
+        def unwritten() -> list[str]:
+            leaders = (str(it.begin.process) for it in monitor.leading())
+            return [it for it in leaders if monitor.must_write_again(it)]
+
+        has_failed_before = monitor.aim in reports.overdue
+        if not await reports.wait_until(lambda: has_failed_before or not unwritten(), timeout_s):
+            reports.give_up(unwritten()[0], "unwritten", monitor.aim, timeout_s)
 
 
 async def wait_alone(reports: Reports) -> None:

@@ -187,6 +187,9 @@ class AppRun(Run):
         settings, turns, returned = self.settings, self._turns, self._turns.returned
         if turns.is_due(text) and not await turns.give_between_faults():
             return False
+        await faults.wait_writes(text, reports, settings.app_timeout_s)
+        if reports.is_decided:
+            return False
         if text == faults.SERVERS:
             if any(name.startswith("clock") for name in settings.faults):
                 reports.mark(HARNESS, "clock")

@@ -101,7 +101,7 @@ class Turns:
             return True
 
         def is_done(copy: Copy) -> bool:
-            return not (monitor.must_lead_again(copy.name) or monitor.must_write_again(copy.name))
+            return monitor.has_resumed(copy.name)
 
         waiting = [it for it in self.copies if not is_done(it)]
         while waiting and not reports.is_decided:

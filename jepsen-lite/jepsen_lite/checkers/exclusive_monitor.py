@@ -230,6 +230,15 @@ class Monitor:
         """Whether a copy was reconnected or resumed, and still owes an accepted write as leader."""
         return copy in self._returned and self.lacks_write(*self._returned[copy], copy)
 
+    def has_resumed(self, copy: object) -> bool:
+        """Whether a copy has led and written since its last partition or pause, if it had one."""
+        return not (self.must_lead_again(copy) or self.must_write_again(copy))
+
+    def written_once(self, wanted: str | None = None) -> list[Work]:
+        """The work in progress that has written, under a name that never wrote twice in a term."""
+        works = (it for it in self.in_progress(wanted) if it.begin.key not in self._rewritten)
+        return [it for it in works if it.has_written and it.hit_ns == FOREVER]
+
     def lacks_write(self, wanted: str | None, since_ns: int, copy: object = None) -> bool:
         """Whether this value has had accepted writes, but none from ``copy`` since ``since_ns``.
         None stands for any remaining copy.
@@ -239,8 +248,7 @@ class Monitor:
         """
         written_ns = self._written_ns[wanted]
         writers = {writer for writer, time_ns in written_ns.items() if time_ns > since_ns}
-        works = (it for it in self.in_progress(wanted) if it.begin.key not in self._rewritten)
-        writers |= {it.begin.process for it in works if it.has_written and it.hit_ns == FOREVER}
+        writers |= {it.begin.process for it in self.written_once(wanted)}
         writers -= self.removed
         return bool(written_ns) and not (writers if copy is None else copy in writers)
 

@@ -98,7 +98,12 @@ def _without_write(events: list[Op], outcomes: list[Op], ops: list[Op], monitor:
             f" {event.value:g} s, in the turn that ended at {at_s:.0f} s"
         )
     refused = sum(op.f == "refused" for op in outcomes)
-    slow = "" if outcomes else ", or raise --app-timeout if it only writes less often"
+    slow = (
+        ""
+        if outcomes
+        else ". If it only writes less often, raise --app-timeout; if it writes only on events,"
+        " make it write regularly during the test"
+    )
     return (
         f"the work on {some(names or list(monitor.names))} {failure}"
         f" ({counted(len(outcomes) - refused, 'write')} failed, {refused:,} refused); check that it"

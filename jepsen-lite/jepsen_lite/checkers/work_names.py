@@ -17,7 +17,7 @@ from jepsen_lite.wording import listed, shown
 
 _LISTED_MAX: Final = 20
 _PROPOSED_MAX: Final = 12
-"""The most names of one group that are proposed beside its pattern."""
+"""The most names of one group that are proposed individually."""
 _NUMBERED: Final = re.compile(
     r"(?=[0-9a-f]{6})(?=[a-f]*\d)|[^\W\d_]*(?=\d)|\D*[\W_](?=[^\W\d_]*\d)", re.IGNORECASE
 )
@@ -46,16 +46,25 @@ def proposed(monitor: Monitor) -> list[str]:
     singles, groups = [], []
     permanent: list[str] = []
     for pattern, members in _groups(works).items():
-        if len(members) > 1:
-            group = [works[it] for it in members]
-            if not _belongs_to_copies(group):
-                groups.append(pattern)
-            if _is_permanent(group):
-                matched = sorted(it for it in members if fnmatchcase(it, pattern))
-                permanent += map(_escaped, matched[:_PROPOSED_MAX])
-        elif not _was_done_once(works[members[0]]):
-            singles.append(_pattern_of_name(members[0], works))
+        group = [works[it] for it in members]
+        if len(members) == 1 or _may_be_distinct_kinds(members, group):
+            lasting = (it for it in members if not _was_done_once(works[it]))
+            singles += (_pattern_of_name(it, works) for it in lasting)
+            continue
+        if not _belongs_to_copies(group):
+            groups.append(pattern)
+        if _is_permanent(group):
+            matched = sorted(it for it in members if fnmatchcase(it, pattern))
+            permanent += map(_escaped, matched[:_PROPOSED_MAX])
     return list(dict.fromkeys([*sorted(singles), *sorted(permanent), *sorted(groups)])) or ["*"]
+
+
+def _may_be_distinct_kinds(names: list[str], group: list[list[Work]]) -> bool:
+    """Whether a common prefix may be all that the names share, as with "billing-leader" and
+    "billing-eu". Under one pattern, either would pass the tests for both."""
+    are_words = len(names) <= _PROPOSED_MAX and not any(map(_NUMBERED.match, names))
+    are_items = sum(map(_was_done_once, group)) > len(group) / 2
+    return are_words and not are_items and not _belongs_to_copies(group)
 
 
 def _is_permanent(group: list[list[Work]]) -> bool:
