@@ -371,3 +371,24 @@ async def test_a_close_that_is_cancelled_with_all_tasks_leaves_no_session_alive(
             await asyncio.wait([closing, *cancelled])
         await asyncio.sleep(60)
         assert (client.state, cluster.sessions) == (ConnectionState.CLOSED, {}), turns
+
+
+@pytest.mark.parametrize("turns", range(4))
+@in_virtual_time
+async def test_a_start_that_is_cancelled_with_all_tasks_can_be_closed_and_repeated(cluster, turns):
+    async def use():
+        async with Lock(client, "/lock") as hold:
+            return hold.is_held
+
+    client, before = new_client(cluster), asyncio.all_tasks()
+    starting = asyncio.create_task(client.start())
+    await asyncio.sleep(0)
+    starting.cancel()
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    for task in (cancelled := asyncio.all_tasks() - before):
+        task.cancel()
+    await asyncio.wait([starting, *cancelled])
+    await client.close()
+    async with client:
+        assert await asyncio.create_task(use())
