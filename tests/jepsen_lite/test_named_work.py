@@ -385,7 +385,7 @@ def service(items, shards=("shard-1", "shard-2"), later="t start"):
         (service(["once"], ["a-lead", "a-eu", "a-us"]), "a-eu* a-lead* a-us* plan*"),
         (service(["a-sweep", "a-sweep"], ["a-lead"]), "a-lead* a-sweep* plan*"),
         (service(["a-migrate"], ["a-lead"]), "a-lead* plan*"),
-        (service(["to-ann", "to-bob", "to-bob", "to-eve"], []), "plan* to-*"),
+        (service(["to-ann", "to-eve", *["to-bob", "to-joe", "to-kim"] * 2], []), "plan* to-*"),
     ],
     ids=[
         *("stable", "removed", "rotating", "dead", "periodic", "prefix", "ids", "unprintable"),

@@ -161,6 +161,7 @@ def _ask_for_names(monitor: Monitor) -> None:
     if any(f"{name}*" in proposed for name in monitor.names):
         judgement.notes.append(
             "A single name has a star to make it a pattern, in case its work is meant to end."
+            " Remove the star if the work is permanent."
         )
     judgement.proposed_options = [f"--app-work={it}" for it in proposed]
 

@@ -43,7 +43,8 @@ def proposed(monitor: Monitor) -> list[str]:
     decided for the whole group, because which of its members a fault hits varies from run to run.
     """
     works = {str(name): each for name, each in monitor.names.items()}
-    singles, groups = [], []
+    singles: list[str] = []
+    groups: list[str] = []
     permanent: list[str] = []
     for pattern, members in _groups(works).items():
         group = [works[it] for it in members]
@@ -63,7 +64,7 @@ def _may_be_distinct_kinds(names: list[str], group: list[list[Work]]) -> bool:
     """Whether a common prefix may be all that the names share, as with "billing-leader" and
     "billing-eu". Under one pattern, either would pass the tests for both."""
     are_words = len(names) <= _PROPOSED_MAX and not any(map(_NUMBERED.match, names))
-    are_items = sum(map(_was_done_once, group)) > len(group) / 2
+    are_items = sum(map(_was_done_once, group)) > 1
     return are_words and not are_items and not _belongs_to_copies(group)
 
 
