@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import requests as rq
-from coord.model.errors import CorruptionError, NewerFormatError, ProtocolError
+from coord.model.errors import CorruptionError, NewerFormatError, ProtocolError, StorageError
 from coord.node.gateway.base.connection import Pause
 from coord.node.node import Node
 from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, digest_of, hello_after
@@ -33,7 +33,7 @@ from tests.support.store.subtree import subtree
 from tests.system.sim import rare_paths, upgrade
 from tests.system.sim.clients import PORT
 from tests.system.sim.engine.disk import SimLogWriter
-from tests.system.sim.engine.kernel import Killed
+from tests.system.sim.engine.kernel import US_PER_S, Killed
 from tests.system.sim.engine.network import End
 from tests.system.sim.engine.peers import SimTransport, host_name
 from tests.system.sim.engine.process import Process, ProcessClock
@@ -236,10 +236,14 @@ class Member:
         """Bootstrap a new cluster or join an existing one, as ``coord.app`` does."""
 
         def on_decided(decision: NewCluster | Join) -> None:
-            if isinstance(decision, NewCluster):
-                store.bootstrap(decision.cluster_id, decision.membership)
-            else:
-                store.join(decision.cluster_id)
+            try:
+                if isinstance(decision, NewCluster):
+                    store.bootstrap(decision.cluster_id, decision.membership)
+                else:
+                    store.join(decision.cluster_id)
+            except StorageError as error:  # A real server exits, and its supervisor restarts it.
+                self._cluster.kernel.schedule(US_PER_S, self.start)
+                raise Killed("gave-up") from error
             self._cluster.kernel.emit(self.process.name, type(decision).__name__.lower())
             transport.introduce(hello_after(transport.own, decision))
             self.process.call_soon(lambda: self._run(transport, store))
