@@ -6,8 +6,8 @@ until it has evidence of catching up, so the rule also covers faults that nobody
 
 The evidence is a *probe*: a ReadIndex request (dissertation §6.4) that is sent regularly. The
 answer is an index that covers everything committed before the request was sent. A server that has
-applied that index holds the whole tree as of that time. A follower's own commit index is no
-evidence, because it never passes the end of its log.
+applied that index holds the whole tree as of that time. A follower's own commit index never
+passes the end of its log, so it is evidence only if that log reaches the probe's index.
 
 The lag is measured in time, because entries differ in size by a factor of a million, and because
 the time is roughly what writes would have to wait if the majority came to depend on this server.
