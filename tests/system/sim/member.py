@@ -242,6 +242,8 @@ class Member:
                 else:
                     store.join(decision.cluster_id)
             except StorageError as error:  # A real server exits, and its supervisor restarts it.
+                if not any(it.env and it.env.commit_error for it in self.disk.trees.values()):
+                    raise
                 self._cluster.kernel.schedule(US_PER_S, self.start)
                 raise Killed("gave-up") from error
             self._cluster.kernel.emit(self.process.name, type(decision).__name__.lower())
