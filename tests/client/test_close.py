@@ -356,6 +356,7 @@ async def test_run_forever_returns_once_the_client_has_closed(cluster):
     await Scheduler(client, "/s", every_s=1).run_forever(work)
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_a_close_that_is_cancelled_with_all_tasks_leaves_no_session_alive(cluster):
     """The client stayed connected and kept its locks, and later calls of close did nothing."""
