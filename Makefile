@@ -276,11 +276,12 @@ test-newest: newest-venv
 test-newest-all: newest-venv
 	@$(NEWEST_PYTEST) --tiers=quick,slow -m 'not integration and not needs'
 
+# A timeout ends the worker without any output there, so the stacks are printed just before it.
 test-windows: WORKERS = 3
 test-windows: $(VENV)/.has-test
 	@[ -x $(BIN)/uv ] || $(INSTALL) --only-binary uv uv
 	@$(subst -m pytest,-m tests.system.windows,$(PYTEST)) --tiers=quick,smoke,slow \
-	  $(or $(TESTS),@tests/portable.txt tests/system/windows)
+	  -o faulthandler_timeout=170 $(or $(TESTS),@tests/portable.txt tests/system/windows)
 
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
