@@ -356,6 +356,16 @@ async def test_run_forever_returns_once_the_client_has_closed(cluster):
     await Scheduler(client, "/s", every_s=1).run_forever(work)
 
 
+async def cancel_new_tasks(call, before, turns):
+    """After ``turns`` iterations of the loop, cancel all tasks that are not in ``before``. Wait for
+    them and for ``call``."""
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    for task in (cancelled := asyncio.all_tasks() - before):
+        task.cancel()
+    await asyncio.wait([call, *cancelled])
+
+
 @pytest.mark.slow
 @in_virtual_time
 async def test_a_close_that_is_cancelled_with_all_tasks_leaves_no_session_alive(cluster):
@@ -365,11 +375,7 @@ async def test_a_close_that_is_cancelled_with_all_tasks_leaves_no_session_alive(
             await Lock(client, "/lock").acquire()
             before = asyncio.all_tasks()
             closing = asyncio.create_task(client.close())
-            for _ in range(turns):
-                await asyncio.sleep(0)
-            for task in (cancelled := asyncio.all_tasks() - before):
-                task.cancel()
-            await asyncio.wait([closing, *cancelled])
+            await cancel_new_tasks(closing, before, turns)
         await asyncio.sleep(60)
         assert (client.state, cluster.sessions) == (ConnectionState.CLOSED, {}), turns
 
@@ -385,11 +391,7 @@ async def test_a_start_that_is_cancelled_with_all_tasks_can_be_closed_and_repeat
     starting = asyncio.create_task(client.start())
     await asyncio.sleep(0)
     starting.cancel()
-    for _ in range(turns):
-        await asyncio.sleep(0)
-    for task in (cancelled := asyncio.all_tasks() - before):
-        task.cancel()
-    await asyncio.wait([starting, *cancelled])
+    await cancel_new_tasks(starting, before, turns)
     await client.close()
     async with client:
         assert await asyncio.create_task(use())

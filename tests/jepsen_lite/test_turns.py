@@ -13,12 +13,8 @@ from coord.testing import Cluster
 from coord_client import CreateMode, connect
 from jepsen_lite.app import faults, sessions, turns
 from jepsen_lite.app.faults import SERVERS
-from jepsen_lite.app.reports import Reports
 from jepsen_lite.checkers import resumption
-from jepsen_lite.checkers.exclusive_monitor import Monitor
-from jepsen_lite.history import History
-from jepsen_lite.history_file import Writer
-from jepsen_lite.recorder import Recorder, now_ns
+from jepsen_lite.recorder import now_ns
 from tests.support.polling import HANG_AFTER_S
 
 
@@ -44,12 +40,6 @@ def test_a_turn_comes_before_a_fault_that_could_hide_dropped_work(
     assert turns.is_due("returned", fault, target) is is_due
     assert turns.is_repeated_after(fault) is is_repeated
     assert not turns.is_due(None, fault, target)
-
-
-@pytest.fixture
-def reports(tmp_path):
-    with Writer(tmp_path / "history.jsonl", History(model="app")) as writer:
-        yield Reports(tmp_path / "reports.txt", 2, Recorder(writer), Monitor())
 
 
 def record(reports, events):
