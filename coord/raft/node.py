@@ -404,11 +404,10 @@ class RaftNode:
         """The last index known to be durable on this server."""
         return self._raft.log.stable
 
-    def awaits_only_commit(self, index: Index) -> bool:
-        """Whether this server has stored the current leader's entry at ``index``, and follows that
-        leader's commit index. After a restart, its own is stale until it is in the current term."""
-        log, term = self._raft.log, self._raft.term
-        return index <= log.stable and log.matches(index, term) and log.matches(log.commit, term)
+    def has_stored(self, index: Index) -> bool:
+        """Whether the entry at ``index`` is from the current term and durable on this server."""
+        log = self._raft.log
+        return index <= log.stable and log.matches(index, self._raft.term)
 
     @property
     def membership(self) -> Membership:
