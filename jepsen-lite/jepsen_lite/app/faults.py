@@ -40,7 +40,7 @@ _REACT_S: Final = 2.0
 _IGNORED_SIGTERM: Final = (
     f"had not exited {KILL_AFTER_S:g} s {exclusive.KILLED_AFTER_SIGTERM}; on SIGTERM, the"
     " program must stop its work and exit (in Python, use coord_client's run() or"
-    " exit_on_sigterm(), and do not swallow CancelledError)"
+    " exit_on_sigterm(), and do not swallow CancelledError), and a launcher must forward it"
 )
 
 

@@ -40,8 +40,13 @@ class Shutdown:
 
     @property
     def was_ignored(self) -> bool:
-        """Whether the program still runs although its time is up."""
-        return time.monotonic() > self._kill_at_s and self._tree.leftovers() is None
+        """Whether the program still runs although its time is up, or a child still does its work.
+        The latter happens if a launcher dies of the signal instead of forwarding it."""
+        if time.monotonic() <= self._kill_at_s:
+            return False
+        own, since_ns = {it.begin.process for it in self._works}, now_ns() - SILENT_OVERLAP_NS
+        recent = {it.begin.process for it in self._reports.monitor.works if it.end_ns > since_ns}
+        return self._tree.leftovers() is None or not own.isdisjoint(recent)
 
     def is_over(self) -> bool:
         """Whether to kill the remaining processes now. May also record a ``leftover`` event."""
