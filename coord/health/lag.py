@@ -6,9 +6,8 @@ until it has evidence of catching up, so the rule also covers faults that nobody
 
 The evidence is a *probe*: a ReadIndex request (dissertation §6.4) that is sent regularly. The
 answer is an index that covers everything committed before the request was sent. A server that has
-applied that index holds the whole tree as of that time. A follower's own commit index never
-passes the end of its log, and is stale after a restart. It is evidence only for a server that has
-already caught up, and whose log reaches the probe's index.
+applied that index holds the whole tree as of that time. A follower's own commit index is no
+evidence, because it never passes the end of its log.
 
 The lag is measured in time, because entries differ in size by a factor of a million, and because
 the time is roughly what writes would have to wait if the majority came to depend on this server.
@@ -110,8 +109,6 @@ class LagMeter:
         dropped."""
         self._proven_until_ms = now_ms - 1
         self._as_of_ms = self._moved_ms = now_ms
-        self.is_caught_up = False
-        """The verdict of the latest :meth:`measure`."""
         self._is_since_start = True
         self._took_ms = 0
         self._position: tuple[int, ...] | None = None
@@ -165,9 +162,8 @@ class LagMeter:
         if self._answer is not None and now_ms - self._answer[0] <= self._limit_ms:
             entries = max(0, self._answer[1] - applied)
         is_empty = bool(entries) and not applied
-        self.is_caught_up = applied_ms is not None and now_ms <= self._proven_until_ms
         return Lag(
-            self.is_caught_up,
+            applied_ms is not None and now_ms <= self._proven_until_ms,
             now_ms - self._as_of_ms,
             self._is_since_start,
             self._limit_ms,

@@ -113,7 +113,10 @@ class DiskGuard:
                 self._gateway.end_all(
                     "draining", "this server's disk is not responding; reconnect to another"
                 )
-        elif stalled_ms >= SLACK_MS and ((lag := self._lag()).is_caught_up or self.excuses_lag):
+            return
+        lag, is_long = self._lag(), stalled_ms >= SLACK_MS
+        # The lag can be older than the stall, because a disk stalls only at its next write.
+        if (lag.is_caught_up and (is_long or lag.ms >= SLACK_MS)) or (is_long and self.excuses_lag):
             self._excused_until_ms = now_ms + lag.limit_ms
 
     def _judge(self, stalled_ms: int, now_ms: int) -> None:

@@ -404,11 +404,6 @@ class RaftNode:
         """The last index known to be durable on this server."""
         return self._raft.log.stable
 
-    def has_stored(self, index: Index) -> bool:
-        """Whether the entry at ``index`` is from the current term and durable on this server."""
-        log = self._raft.log
-        return index <= log.stable and log.matches(index, self._raft.term)
-
     @property
     def membership(self) -> Membership:
         """The configuration in force: the newest appended one."""
