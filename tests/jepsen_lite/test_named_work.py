@@ -386,12 +386,16 @@ def service(items, shards=("shard-1", "shard-2"), later="t start"):
         (service(["a-sweep", "a-sweep"], ["a-lead"]), "a-lead* a-sweep* plan*"),
         (service(["a-migrate"], ["a-lead"]), "a-lead* plan*"),
         (service(["a-migrate", "a-warm"], ["a-lead", "a-eu"]), "a-eu* a-lead* plan*"),
+        (
+            service(["to-ann", "to-eve"], ["to-bob"], "b terminate, b end to-bob, b exit"),
+            "plan* to-*",
+        ),
         (service(["to-ann", "to-eve", *["to-bob", "to-joe", "to-kim"] * 2], []), "plan* to-*"),
     ],
     ids=[
         *("stable", "removed", "rotating", "dead", "periodic", "prefix", "ids", "unprintable"),
         *("leader-and-shards", "leader-and-job", "leader-and-migration", "two-migrations"),
-        "items-without-numbers",
+        *("item-ends-after-sigterm", "items-without-numbers"),
     ],
 )
 def test_the_proposal_names_permanent_work_and_has_patterns_for_the_rest(events, proposed):

@@ -12,7 +12,7 @@ from typing import Final
 from jepsen_lite.app.processes import ProcessTree, Status, command_line
 from jepsen_lite.app.reports import Reports
 from jepsen_lite.checkers.exclusive_monitor import Work
-from jepsen_lite.history import NS_PER_S
+from jepsen_lite.history import FOREVER, NS_PER_S
 from jepsen_lite.recorder import now_ns
 
 KILL_AFTER_S: Final = 30.0
@@ -45,8 +45,9 @@ class Shutdown:
         if time.monotonic() <= self._kill_at_s:
             return False
         own, since_ns = {it.begin.process for it in self._works}, now_ns() - SILENT_OVERLAP_NS
-        recent = {it.begin.process for it in self._reports.monitor.works if it.end_ns > since_ns}
-        return self._tree.leftovers() is None or not own.isdisjoint(recent)
+        works = (it for it in self._reports.monitor.works if it.begin.process in own)
+        is_at_work = any(it.end_ns == FOREVER or it.begin.complete_ns > since_ns for it in works)
+        return self._tree.leftovers() is None or is_at_work
 
     def is_over(self) -> bool:
         """Whether to kill the remaining processes now. May also record a ``leftover`` event."""

@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from jepsen_lite.checkers.exclusive_monitor import Monitor, Work
+from jepsen_lite.history import FOREVER
 from jepsen_lite.wording import listed, shown
 
 _LISTED_MAX: Final = 20
@@ -64,7 +65,7 @@ def _may_be_distinct_kinds(names: list[str], group: list[list[Work]]) -> bool:
     """Whether a common prefix may be all that the names share, as with "billing-leader" and
     "billing-eu". Under one pattern, either would pass the tests for both."""
     are_words = len(names) <= _PROPOSED_MAX and not any(map(_NUMBERED.match, names))
-    has_lasting = any(_has_moved(works) and not works[-1].is_finished for works in group)
+    has_lasting = any(_has_moved(works) and works[-1].end_ns == FOREVER for works in group)
     are_items = sum(map(_was_done_once, group)) > 1 and not has_lasting
     return are_words and not are_items and not _belongs_to_copies(group)
 
