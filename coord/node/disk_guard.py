@@ -115,8 +115,9 @@ class DiskGuard:
                 )
             return
         lag, is_long = self._lag(), stalled_ms >= SLACK_MS
-        # The lag can be older than the stall, because a disk stalls only at its next write.
-        if (lag.is_caught_up and (is_long or lag.ms >= SLACK_MS)) or (is_long and self.excuses_lag):
+        # A pause can be older than the stall, because a disk stalls only at its next write.
+        is_paused = is_long or min(lag.ms, lag.still_ms) >= SLACK_MS
+        if (is_paused and lag.is_caught_up) or (is_long and self.excuses_lag):
             self._excused_until_ms = now_ms + lag.limit_ms
 
     def _judge(self, stalled_ms: int, now_ms: int) -> None:
