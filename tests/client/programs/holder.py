@@ -217,7 +217,11 @@ def blocking_recipe(client, work):
 def wait_elsewhere(hold):
     """The main thread has the hold, and a signal interrupts its wait."""
     if WAY == "submit":
-        POOL.submit(blocking_work, hold).result()
+        # If a signal interrupts submit while it starts a worker, Python itself never exits.
+        is_submitted = threading.Event()
+        future = POOL.submit(lambda: is_submitted.wait() and blocking_work(hold))
+        is_submitted.set()
+        future.result()
     elif WAY == "process":
         note_begin(hold)
         concurrent.futures.ProcessPoolExecutor(1).submit(process_work).result()
