@@ -6,6 +6,8 @@ import java.lang.reflect.Method;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Timer;
+import java.util.TimerTask;
 import java.util.concurrent.Callable;
 import org.apache.zookeeper.ZooDefs;
 import org.apache.zookeeper.data.ACL;
@@ -18,6 +20,8 @@ public final class Lab {
     /** Of sessions whose end is awaited. */
     static final int SHORT_SESSION_MS = 2_000;
     static final long PATIENCE_MS = 30_000;
+    /** Shortly before the test kills this program. */
+    static final long HUNG_MS = 48_000;
     static final boolean IS_OPEN = System.getenv("LAB_LOGIN") == null;
     static final List<ACL> ONLY_EVE = IS_OPEN
             ? ZooDefs.Ids.CREATOR_ALL_ACL
@@ -52,13 +56,31 @@ public final class Lab {
         int dot = name.indexOf('.');
         Class<?> scenarios = Class.forName(name.substring(0, dot));
         Method scenario = scenarios.getDeclaredMethod(name.substring(dot + 1), Lab.class);
+        Timer watchdog = new Timer(true);
+        watchdog.schedule(new TimerTask() {
+            public void run() {
+                printStacks();
+            }
+        }, HUNG_MS);
         try {
             scenario.invoke(null, lab);
             return "PASS";
         } catch (InvocationTargetException failure) {
             failure.getCause().printStackTrace();
             return "FAIL " + String.valueOf(failure.getCause()).replace('\n', ' ');
+        } finally {
+            watchdog.cancel();
         }
+    }
+
+    /** Shows where the scenario and its clients wait. The test prints only the end of the log. */
+    private static void printStacks() {
+        Thread.getAllStackTraces().forEach((thread, frames) -> {
+            if (thread.getName().matches("main|.*SendThread.*")) {
+                System.err.println(thread.getName() + " is " + thread.getState());
+                Arrays.stream(frames).limit(14).forEach(it -> System.err.println("  " + it));
+            }
+        });
     }
 
     /** Asks the test for what a client cannot do, and waits until it is done. */
