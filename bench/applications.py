@@ -26,8 +26,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from coord_client import Client, Lock, WorkQueue, connect, sync
-from coord_client.tls import tls_context
+from coord_client import Client, Lock, WorkQueue, connect, sync, tls_context
 
 VALUE: Final = b"x" * 100
 ZNODES: Final = 16

@@ -29,8 +29,7 @@ from coord.cli.security.authority import CertificateDirectory
 from coord.model.errors import CoordError
 from coord.tls.authority import Holder
 from coord.tls.stream import dial
-from coord_client import connect
-from coord_client.tls import tls_context
+from coord_client import connect, tls_context
 
 CONNECTIONS: Final = 16
 DEPTH: Final = 16

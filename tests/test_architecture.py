@@ -214,7 +214,7 @@ def test_client_import_stays_light() -> None:
     added = _modules_after("import coord_client")
 
     assert _foreign(added) <= {"msgpack"}
-    assert len(added) <= 90, sorted(added)
+    assert len(added) <= 100, sorted(added)
 
 
 def test_the_cli_entry_point_imports_no_third_party_package_but_click() -> None:

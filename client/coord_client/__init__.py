@@ -8,9 +8,7 @@ Programs import from this package and from its public modules:
 - ``discovery``: service registration and lookup
 - ``errors``: the exceptions
 
-The other modules are the implementation. ``client.py`` has the operations. ``session.py`` has the
-protocol state machine, which ``connection.py`` drives with asyncio. The packages ``_blocking``,
-``_holds``, ``_network`` and ``_runtime`` are private, and may change in any release.
+The packages whose names begin with an underscore are private, and may change in any release.
 
 From the server package, the client imports only ``coord.model``, ``coord.protocol``, ``coord.tls``
 and the version number.
@@ -28,14 +26,15 @@ from coord.model.requests import Guard
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord_client import errors
+from coord_client._api.admin import Admin
+from coord_client._api.client import Client
+from coord_client._api.opening import connect
+from coord_client._api.transaction import Operations, Transaction
+from coord_client._api.watches import WatchStream
 from coord_client._runtime import lazy as _lazy
-from coord_client.admin import Admin
-from coord_client.client import Client
-from coord_client.credentials import digest_id
-from coord_client.opening import connect
-from coord_client.session import ConnectionState
-from coord_client.transaction import Operations, Transaction
-from coord_client.values import (
+from coord_client._session.credentials import digest_id
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import (
     Created,
     Digest,
     ListedNode,
@@ -46,9 +45,11 @@ from coord_client.values import (
     WatchBatch,
     WatchChange,
 )
-from coord_client.watches import WatchStream
 
 if TYPE_CHECKING:
+    from coord_client._api.reporting import Effect, ExclusiveWork
+    from coord_client._holds.shutdown import exit_on_sigterm, run
+    from coord_client._network.tls import tls_context
     from coord_client.caches import (
         Cache,
         CacheChange,
@@ -100,9 +101,6 @@ if TYPE_CHECKING:
         Semaphore,
         WorkQueue,
     )
-    from coord_client.reporting import Effect, ExclusiveWork
-    from coord_client.shutdown import exit_on_sigterm, run
-    from coord_client.tls import tls_context
 else:
     _LAZY = {
         "coord_client.caches": [
@@ -120,19 +118,13 @@ else:
             "MultiHold", "MultiLock", "Partition", "Partitioner", "ReadWriteLock", "RunRecord",
             "ScheduledRun", "Scheduler", "Semaphore", "WorkQueue",
         ],
-        "coord_client.reporting": ["Effect", "ExclusiveWork"],
-        "coord_client.shutdown": ["exit_on_sigterm", "run"],
-        "coord_client.tls": ["tls_context"],
+        "coord_client._api.reporting": ["Effect", "ExclusiveWork"],
+        "coord_client._holds.shutdown": ["exit_on_sigterm", "run"],
+        "coord_client._network.tls": ["tls_context"],
     }  # fmt: skip
-    # Existing programs may use these submodules as attributes, without importing them.
-    _SUBMODULES = (
-        "caches", "discovery", "files", "listeners", "processes", "recipes", "shutdown",
-        "sync_caches", "sync_discovery", "sync_locks", "sync_recipes", "sync_scheduler",
-        "sync_work", "tls",
-    )  # fmt: skip
 
     def __getattr__(name: str) -> object:
-        if name in _SUBMODULES:
+        if name in {"caches", "discovery", "recipes"}:
             return _lazy.module(f"{__name__}.{name}")
         return _lazy.load(__name__, _LAZY, name)
 

@@ -31,46 +31,43 @@ from coord.model.limits import SESSION_TIMEOUT_MS
 from coord.model.paths import SERVICES_ROOT
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
-from coord_client import opening
+from coord_client._api import opening
+from coord_client._api.arguments import check_callable, check_function, checked_result
+from coord_client._api.client import REQUEST_TIMEOUT_S, Client
+from coord_client._api.defaults import BACKOFF_S, NO_DEFAULT, OFFER_AFTER_S, RETAIN_S, Format
+from coord_client._api.transaction import Operations, Result
+from coord_client._api.watches import WatchStream
 from coord_client._blocking.callbacks import Listener, time_left_s
 from coord_client._blocking.ending import Ending
 from coord_client._blocking.loop_thread import Background, on_new_thread
+from coord_client._holds.processes import (
+    PerProcess,
+    check_may_connect,
+    close_at_exit,
+    forget,
+    per_process,
+)
 from coord_client._holds.work import STOP_TIMEOUT_S
 from coord_client._runtime import lazy, uwsgi_support
 from coord_client._runtime.log import repr_like
-from coord_client.arguments import check_callable, check_function, checked_result
-from coord_client.client import REQUEST_TIMEOUT_S, Client
-from coord_client.defaults import BACKOFF_S, NO_DEFAULT, OFFER_AFTER_S, RETAIN_S, Format
-from coord_client.operations import OperationCancelledError
-from coord_client.processes import PerProcess, check_may_connect, close_at_exit, forget, per_process
-from coord_client.session import ConnectionState
-from coord_client.statements import BLOCKING_ONLY
-from coord_client.transaction import Operations, Result
-from coord_client.values import Created, Listing, Node, WatchBatch
-from coord_client.watches import WatchStream
+from coord_client._runtime.statements import BLOCKING_ONLY
+from coord_client._session.operations import OperationCancelledError
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import Created, Listing, Node, WatchBatch
 
 # __getattr__ imports the names below on first use, but Python does not call it for a bare name in
 # this module. So write ``coord_client.…`` here, even in annotations, which get_type_hints resolves.
 if TYPE_CHECKING:
-    import coord_client.sync_caches
-    import coord_client.sync_discovery
-    import coord_client.sync_locks
-    import coord_client.sync_recipes
-    import coord_client.sync_scheduler
-    import coord_client.sync_work  # noqa: TC004
-    from coord_client.caches import CachedNode, CacheUpdate, Snapshot
-    from coord_client.discovery import Instance, ServiceState
-    from coord_client.recipes import DeadLetter, Holder
-    from coord_client.sync_caches import (
+    from coord_client._blocking.caches import (
         SyncChanges,
         SyncChildrenCache,
         SyncLiveConfig,
         SyncNodeCache,
         SyncTreeCache,
     )
-    from coord_client.sync_discovery import SyncCatalog, SyncService, SyncServiceView
-    from coord_client.sync_locks import SyncMultiHold, SyncReadWriteLock
-    from coord_client.sync_recipes import (
+    from coord_client._blocking.discovery import SyncCatalog, SyncService, SyncServiceView
+    from coord_client._blocking.locks import SyncMultiHold, SyncReadWriteLock
+    from coord_client._blocking.recipes import (
         SyncBaseLock,
         SyncElection,
         SyncGroup,
@@ -80,8 +77,8 @@ if TYPE_CHECKING:
         SyncLock,
         SyncMembership,
     )
-    from coord_client.sync_scheduler import SyncScheduledRun, SyncScheduler
-    from coord_client.sync_work import (
+    from coord_client._blocking.scheduler import SyncScheduledRun, SyncScheduler
+    from coord_client._blocking.work import (
         SyncBarrier,
         SyncCounter,
         SyncDoubleBarrier,
@@ -90,6 +87,9 @@ if TYPE_CHECKING:
         SyncPartitioner,
         SyncWorkQueue,
     )
+    from coord_client.caches import CachedNode, CacheUpdate, Snapshot
+    from coord_client.discovery import Instance, ServiceState
+    from coord_client.recipes import DeadLetter, Holder
 else:
     _LAZY = {
         "coord_client.caches": [
@@ -102,17 +102,17 @@ else:
             "LeaderElection", "Lock", "MultiLock", "Partitioner", "ReadWriteLock", "Scheduler",
             "Semaphore", "WorkQueue",
         ],
-        "coord_client.sync_caches": [
+        "coord_client._blocking.caches": [
             "SyncChanges", "SyncChildrenCache", "SyncLiveConfig", "SyncNodeCache", "SyncTreeCache",
         ],
-        "coord_client.sync_discovery": ["SyncCatalog", "SyncService", "SyncServiceView"],
-        "coord_client.sync_locks": ["SyncMultiHold", "SyncReadWriteLock"],
-        "coord_client.sync_recipes": [
+        "coord_client._blocking.discovery": ["SyncCatalog", "SyncService", "SyncServiceView"],
+        "coord_client._blocking.locks": ["SyncMultiHold", "SyncReadWriteLock"],
+        "coord_client._blocking.recipes": [
             "SyncBaseLock", "SyncElection", "SyncGroup", "SyncGroupView", "SyncHold", "SyncLeaders",
             "SyncLock", "SyncMembership",
         ],
-        "coord_client.sync_scheduler": ["SyncScheduledRun", "SyncScheduler"],
-        "coord_client.sync_work": [
+        "coord_client._blocking.scheduler": ["SyncScheduledRun", "SyncScheduler"],
+        "coord_client._blocking.work": [
             "SyncBarrier", "SyncCounter", "SyncDoubleBarrier", "SyncJob", "SyncPartition",
             "SyncPartitioner", "SyncWorkQueue",
         ],
@@ -700,24 +700,24 @@ class SyncClient:
 
     # --- data sync -------------------------------------------------------------------------------
 
-    def node_cache(self, path: str) -> coord_client.sync_caches.SyncNodeCache:
+    def node_cache(self, path: str) -> coord_client.sync.SyncNodeCache:
         """Create a local copy of one znode. Start it with ``with`` or ``start()``."""
         background, inner = self._started()
-        return coord_client.sync_caches.SyncNodeCache(
+        return coord_client.sync.SyncNodeCache(
             background, inner, coord_client.NodeCache(inner, path)
         )
 
-    def children_cache(self, path: str) -> coord_client.sync_caches.SyncChildrenCache:
+    def children_cache(self, path: str) -> coord_client.sync.SyncChildrenCache:
         """Create a local copy of a znode's children. Start it with ``with`` or ``start()``."""
         background, inner = self._started()
-        return coord_client.sync_caches.SyncChildrenCache(
+        return coord_client.sync.SyncChildrenCache(
             background, inner, coord_client.ChildrenCache(inner, path)
         )
 
-    def tree_cache(self, path: str) -> coord_client.sync_caches.SyncTreeCache:
+    def tree_cache(self, path: str) -> coord_client.sync.SyncTreeCache:
         """Create a local copy of a subtree. Start it with ``with`` or ``start()``."""
         background, inner = self._started()
-        return coord_client.sync_caches.SyncTreeCache(
+        return coord_client.sync.SyncTreeCache(
             background, inner, coord_client.TreeCache(inner, path)
         )
 
@@ -729,7 +729,7 @@ class SyncClient:
         convert: Callable[[Any], T] | None = None,
         default: T = NO_DEFAULT,
         file: str | os.PathLike[str] | None = None,
-    ) -> coord_client.sync_caches.SyncLiveConfig[T]:
+    ) -> coord_client.sync.SyncLiveConfig[T]:
         """Create a live, decoded copy of a znode's data. Start it with ``with`` or ``start()``.
 
         ``decode`` is "json", "toml" or a function of the znode's bytes. ``convert`` turns its
@@ -753,74 +753,72 @@ class SyncClient:
         """
         background, inner = self._started()
         # A child forked during the import could hang. lazy.module makes forks wait.
-        lazy.module("coord_client._blocking.sync_config")
-        from coord_client._blocking.sync_config import ThreadedConfig  # noqa: PLC0415
+        lazy.module("coord_client._blocking.config")
+        from coord_client._blocking.config import ThreadedConfig  # noqa: PLC0415
 
         is_plain = isinstance(decode, str) and convert is None
         kind: Callable[..., coord_client.LiveConfig[T]] = (
             coord_client.LiveConfig if is_plain else partial(ThreadedConfig, background)
         )
         config = kind(inner, path, decode, convert=convert, default=default, file=file)
-        return coord_client.sync_caches.SyncLiveConfig(background, inner, config)
+        return coord_client.sync.SyncLiveConfig(background, inner, config)
 
     # --- recipes -------------------------------------------------------------------------------
 
     def lock(
         self, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_recipes.SyncLock:
+    ) -> coord_client.sync.SyncLock:
         """Create a fair, exclusive lock. Take it with ``with lock as hold`` or ``acquire()``.
 
         ``data`` describes this contender to others. ``acl`` is the ACL of the lock's new znodes.
         """
         background, inner = self._started()
-        return coord_client.sync_recipes.SyncLock(
+        return coord_client.sync.SyncLock(
             background, inner, coord_client.Lock(inner, path, data, acl=acl)
         )
 
     def read_write_lock(
         self, path: str, data: bytes = b"", *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_locks.SyncReadWriteLock:
+    ) -> coord_client.sync.SyncReadWriteLock:
         """Create a lock whose ``read`` side is shared and whose ``write`` side is exclusive."""
         background, inner = self._started()
-        return coord_client.sync_locks.SyncReadWriteLock(
+        return coord_client.sync.SyncReadWriteLock(
             background, inner, coord_client.ReadWriteLock(inner, path, data, acl=acl)
         )
 
     def semaphore(
         self, path: str, permits: int, data: bytes = b"", *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_recipes.SyncBaseLock[coord_client.sync_recipes.SyncHold]:
+    ) -> coord_client.sync.SyncBaseLock[coord_client.sync.SyncHold]:
         """Create a lock for up to ``permits`` holders. All clients must give the same number."""
         background, inner = self._started()
         semaphore = coord_client.Semaphore(inner, path, permits, data, acl=acl)
-        return coord_client.sync_recipes.SyncBaseLock(
-            background, inner, semaphore, coord_client.sync_recipes.SyncHold
+        return coord_client.sync.SyncBaseLock(
+            background, inner, semaphore, coord_client.sync.SyncHold
         )
 
     def multi_lock(
         self, paths: Iterable[str], data: bytes = b"", *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_recipes.SyncBaseLock[coord_client.sync_locks.SyncMultiHold]:
+    ) -> coord_client.sync.SyncBaseLock[coord_client.sync.SyncMultiHold]:
         """Create a lock that takes the locks of all ``paths``, in sorted order."""
         background, inner = self._started()
         lock = coord_client.MultiLock(inner, paths, data, acl=acl)
-        return coord_client.sync_recipes.SyncBaseLock(
-            background, inner, lock, coord_client.sync_locks.SyncMultiHold
+        return coord_client.sync.SyncBaseLock(
+            background, inner, lock, coord_client.sync.SyncMultiHold
         )
 
     def election(
         self, path: str, identity: str, *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_recipes.SyncElection:
+    ) -> coord_client.sync.SyncElection:
         """Create a candidate called ``identity``. Campaign with ``run_forever(work)``."""
         background, inner = self._started()
-        return coord_client.sync_recipes.SyncElection(
+        return coord_client.sync.SyncElection(
             background, inner, coord_client.LeaderElection(inner, path, identity, acl=acl)
         )
 
-    def group(
-        self, path: str, *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_recipes.SyncGroup:
+    def group(self, path: str, *, acl: Iterable[Acl] | None = None) -> coord_client.sync.SyncGroup:
         """Create a handle for joining a group and following its members."""
         background, inner = self._started()
-        return coord_client.sync_recipes.SyncGroup(
+        return coord_client.sync.SyncGroup(
             background, inner, coord_client.Group(inner, path, acl=acl)
         )
 
@@ -838,7 +836,7 @@ class SyncClient:
         root: str = SERVICES_ROOT,
         acl: Iterable[Acl] | None = None,
         meta: Mapping[str, str] | None = None,
-    ) -> coord_client.sync_discovery.SyncService:
+    ) -> coord_client.sync.SyncService:
         """Describe an instance of service ``name``. Register it with ``with`` or ``start()``.
 
         Consumers reach it at ``address`` and ``port``, and select it by ``tags``. Some balancing
@@ -860,11 +858,11 @@ class SyncClient:
             acl=acl,
             meta=meta,
         )
-        return coord_client.sync_discovery.SyncService(background, inner, service)
+        return coord_client.sync.SyncService(background, inner, service)
 
     def service_view(
         self, name: str, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
-    ) -> coord_client.sync_discovery.SyncServiceView:
+    ) -> coord_client.sync.SyncServiceView:
         """Create a live view of one service's instances. Start it with ``with`` or ``start()``.
 
         If most instances lose their sessions together, the view keeps them as available. Once some
@@ -872,46 +870,38 @@ class SyncClient:
         """
         background, inner = self._started()
         view = coord_client.ServiceView(inner, name, root=root, retain_s=retain_s)
-        return coord_client.sync_discovery.SyncServiceView(
-            background, inner, view, f"the view of {name}"
-        )
+        return coord_client.sync.SyncServiceView(background, inner, view, f"the view of {name}")
 
     def catalog(
         self, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
-    ) -> coord_client.sync_discovery.SyncCatalog:
+    ) -> coord_client.sync.SyncCatalog:
         """Create a view like :meth:`service_view` of the readable services under ``root``."""
         background, inner = self._started()
         catalog = coord_client.Catalog(inner, root=root, retain_s=retain_s)
-        return coord_client.sync_discovery.SyncCatalog(
-            background, inner, catalog, f"the catalog of {root}"
-        )
+        return coord_client.sync.SyncCatalog(background, inner, catalog, f"the catalog of {root}")
 
     def barrier(
         self, path: str, *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_work.SyncBarrier:
+    ) -> coord_client.sync.SyncBarrier:
         """Create a barrier, at which processes wait for as long as it is set."""
         background, inner = self._started()
-        return coord_client.sync_work.SyncBarrier(
-            background, coord_client.Barrier(inner, path, acl=acl)
-        )
+        return coord_client.sync.SyncBarrier(background, coord_client.Barrier(inner, path, acl=acl))
 
     def double_barrier(
         self, path: str, parties: int, *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_work.SyncDoubleBarrier:
+    ) -> coord_client.sync.SyncDoubleBarrier:
         """Create a barrier that ``parties`` processes enter together and leave together."""
         background, inner = self._started()
-        return coord_client.sync_work.SyncDoubleBarrier(
+        return coord_client.sync.SyncDoubleBarrier(
             background, coord_client.DoubleBarrier(inner, path, parties, acl=acl)
         )
 
     def counter(
         self, path: str, *, acl: Iterable[Acl] | None = None
-    ) -> coord_client.sync_work.SyncCounter:
+    ) -> coord_client.sync.SyncCounter:
         """Create a handle for a shared integer that is changed atomically."""
         background, inner = self._started()
-        return coord_client.sync_work.SyncCounter(
-            background, coord_client.Counter(inner, path, acl=acl)
-        )
+        return coord_client.sync.SyncCounter(background, coord_client.Counter(inner, path, acl=acl))
 
     def work_queue(
         self,
@@ -920,7 +910,7 @@ class SyncClient:
         acl: Iterable[Acl] | None = None,
         max_attempts: int | None = None,
         backoff_s: float = BACKOFF_S,
-    ) -> coord_client.sync_work.SyncWorkQueue:
+    ) -> coord_client.sync.SyncWorkQueue:
         """Create a handle for a queue whose jobs are delivered again if their consumer fails.
 
         A failed job waits for a backoff that starts at ``backoff_s``. After ``max_attempts``, it
@@ -930,7 +920,7 @@ class SyncClient:
         queue = coord_client.WorkQueue(
             inner, path, acl=acl, max_attempts=max_attempts, backoff_s=backoff_s
         )
-        return coord_client.sync_work.SyncWorkQueue(background, inner, queue)
+        return coord_client.sync.SyncWorkQueue(background, inner, queue)
 
     def partitioner(
         self,
@@ -940,7 +930,7 @@ class SyncClient:
         *,
         acl: Iterable[Acl] | None = None,
         offer_after_s: float | None = OFFER_AFTER_S,
-    ) -> coord_client.sync_work.SyncPartitioner:
+    ) -> coord_client.sync.SyncPartitioner:
         """Create a worker called ``identity`` that shares ``partitions`` with the other workers.
 
         Its ``run(work)`` calls ``work`` for each partition that it owns.
@@ -949,7 +939,7 @@ class SyncClient:
         partitioner = coord_client.Partitioner(
             inner, path, partitions, identity, acl=acl, offer_after_s=offer_after_s
         )
-        return coord_client.sync_work.SyncPartitioner(background, inner, partitioner)
+        return coord_client.sync.SyncPartitioner(background, inner, partitioner)
 
     def scheduler(
         self,
@@ -965,7 +955,7 @@ class SyncClient:
         drain_s: float = 3.0,
         keep: int = 50,
         acl: Iterable[Acl] | None = None,
-    ) -> coord_client.sync_scheduler.SyncScheduler:
+    ) -> coord_client.sync.SyncScheduler:
         """Create a job that runs on the schedule ``cron``, or every ``every_s`` seconds.
 
         Its ``run_forever(work)`` calls ``work`` for each run that this process gets. The options
@@ -986,7 +976,7 @@ class SyncClient:
             keep=keep,
             acl=acl,
         )
-        return coord_client.sync_scheduler.SyncScheduler(background, inner, scheduler)
+        return coord_client.sync.SyncScheduler(background, inner, scheduler)
 
 
 class SyncTransaction(Operations):

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coord.model.errors import ConfigError
-from coord_client.files import read_text
+from coord_client._runtime.files import read_text
 
 Key = tuple[str | int, ...]
 """The names and array indexes that lead to a value."""

@@ -17,7 +17,7 @@ from coord.model.passwords import SALT_BYTES, PasswordHash, hash_password
 from coord.model.paths import ROOT
 from coord.model.steps import to_end
 from coord.protocol.zookeeper.sasl import password_hashes
-from coord_client.credentials import digest_id
+from coord_client._session.credentials import digest_id
 
 ROLE: Final = "imported"
 """The role of imported users other than admins. It grants reads, writes and ACL changes on /, so

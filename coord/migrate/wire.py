@@ -18,9 +18,9 @@ from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.limits import KIB
 from coord.protocol.zookeeper.jute import INT, Body, packed_buffer, packed_string
 from coord_client._network.auth_source import AuthSource
+from coord_client._network.hosts import Host
 from coord_client._network.kerberos import parse_login, sasl_login
-from coord_client.hosts import Host
-from coord_client.tls import ReloadingContext
+from coord_client._network.tls import ReloadingContext
 
 T = TypeVar("T")
 

@@ -21,7 +21,7 @@ from coord.store.memory_store import SimDisk, open_memory_store
 from coord.store.store import StoreOptions
 from coord.testing.listener import Listener
 from coord.testing.network import MemoryTransport, Network
-from coord_client.connection import boot_clock_ms
+from coord_client._session.connection import boot_clock_ms
 
 
 class _Clock:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from coord.model.errors import CoordError
 from coord.model.user_input import parse_duration_s
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 from jepsen_lite.clusters import ports
 from jepsen_lite.clusters.starting import CLUSTERS, OURS
 from jepsen_lite.login import read_credentials

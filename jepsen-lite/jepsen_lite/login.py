@@ -8,7 +8,7 @@ from pathlib import Path
 
 from coord.model.credential_text import FILE_BYTES_MAX, Credential, parse_credentials, variable_text
 from coord.model.errors import ConfigError
-from coord_client.files import read_text
+from coord_client._runtime.files import read_text
 
 
 def read_credentials(file: str, user: str) -> tuple[Credential, ...]:

@@ -12,7 +12,7 @@ import pytest
 from coord.app import local_socket
 from coord.config import load
 from coord.model.errors import ConfigError, MisuseError
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 
 
 def test_only_the_servers_user_can_connect_whatever_the_umask(socket_path):

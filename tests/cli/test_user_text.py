@@ -25,7 +25,7 @@ from coord.server.listener import ClientListener
 from coord.server.words import listings
 from coord.server.words.info import SessionsInfo, WatchInfo, Watching
 from coord_client import OPEN, Acl, CreateMode, connect
-from coord_client.values import WatchChange
+from coord_client._session.values import WatchChange
 from tests.support.node.single import Single
 
 TEXT = "é\u202e\x1b]0;x\x07\x9b\x7f\r[red]\nforged"

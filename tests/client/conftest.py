@@ -20,7 +20,7 @@ def cluster() -> MemoryCluster:
 def small_pages(cluster, monkeypatch):
     """Make the client list children in pages of three."""
     cluster.pages_only = True
-    monkeypatch.setattr("coord_client.client.PAGE_CHILDREN_MAX", 3)
+    monkeypatch.setattr("coord_client._api.client.PAGE_CHILDREN_MAX", 3)
 
 
 @pytest.fixture

@@ -22,9 +22,9 @@ from coord.model.errors import (
 from coord.protocol.framing import LENGTH_BYTES
 from coord.protocol.native.client import OPENING, Reply
 from coord.protocol.native.server import NativeCodec
-from coord_client.operations import NEVER_MS, Kind, Operation
-from coord_client.session import Session
-from coord_client.settings import SessionSettings
+from coord_client._session.operations import NEVER_MS, Kind, Operation
+from coord_client._session.session import Session
+from coord_client._session.settings import SessionSettings
 
 SECRET = b"0123456789abcdef"
 LIMIT_MS = 1_000_000

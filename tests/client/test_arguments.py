@@ -12,8 +12,8 @@ import pytest
 from coord.model.errors import BadArgumentsError, CoordError, MisuseError, TooLargeError
 from coord.model.limits import DATA_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord_client import Acl, Client, CreateMode
-from coord_client.arguments import checked_data, checked_path, milliseconds, ttl_ms_of
-from coord_client.operations import NEVER_MS
+from coord_client._api.arguments import checked_data, checked_path, milliseconds, ttl_ms_of
+from coord_client._session.operations import NEVER_MS
 from tests.support.client.helpers import client_of
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time

@@ -22,8 +22,8 @@ from coord.model.networks import LOCAL_SOCKET
 from coord.protocol.native.client import Reply
 from coord_client import Client, ConnectionState, digest_id, errors
 from coord_client._network.cluster_choice import IDENTIFY
-from coord_client.credentials import CREDENTIALS_MAX, Credentials
-from coord_client.settings import SessionSettings
+from coord_client._session.credentials import CREDENTIALS_MAX, Credentials
+from coord_client._session.settings import SessionSettings
 from coord_client.sync import SyncClient
 from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.memory_cluster import MemoryCluster

@@ -9,9 +9,9 @@ import pytest
 
 from coord.testing import Cluster
 from coord_client import Client, errors, sync
+from coord_client._network.hosts import Host, join_hosts, shuffled
 from coord_client._network.resolver import Resolver
 from coord_client._network.transport import TcpDialer
-from coord_client.hosts import Host, join_hosts, shuffled
 
 NAMES = {"a": "1", "alias": "1", "b": "2", "c": "3", "bc": "23", "all": "123", "down": "9"}
 """Each name resolves to these one-digit addresses, which are server ids."""

@@ -105,8 +105,8 @@ class Model:
 @pytest.mark.slow
 async def test_cache_snapshots_stay_consistent_during_loads_and_faults(coord_cluster, monkeypatch):
     """Small pages and buffers make loads span many transactions and pause their watches."""
-    monkeypatch.setattr("coord_client.subtree.READS_IN_FLIGHT", 3)
-    monkeypatch.setattr("coord_client.watches.BUFFER_CHANGES_MAX", 25)
+    monkeypatch.setattr("coord_client._api.subtree.READS_IN_FLIGHT", 3)
+    monkeypatch.setattr("coord_client._api.watches.BUFFER_CHANGES_MAX", 25)
     async with to(coord_cluster.hosts) as writer, to(coord_cluster.hosts) as reader:
         model = Model(writer)
         for kind in (NodeCache, ChildrenCache, TreeCache):
@@ -137,7 +137,7 @@ async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, 
     """If the watch paused whenever the buffer filled, a cache would never catch up with a busy
     writer.
     """
-    monkeypatch.setattr("coord_client.watches.BUFFER_CHANGES_MAX", 25)
+    monkeypatch.setattr("coord_client._api.watches.BUFFER_CHANGES_MAX", 25)
     async with to(coord_cluster.hosts) as writer, to(coord_cluster.hosts) as reader:
         model = Model(writer)
         cache = await model.observe(TreeCache(reader, "/t")).start()

@@ -9,8 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord.testing import Cluster
-from coord_client import CacheChange, ConnectionState, DecodeError, sync, sync_caches
-from coord_client._blocking import callbacks, sync_config
+from coord_client import CacheChange, ConnectionState, DecodeError, sync
+from coord_client._blocking import caches as sync_caches
+from coord_client._blocking import callbacks
+from coord_client._blocking import config as sync_config
 from coord_client.errors import OperationTimeoutError
 
 HANG_S = 60

@@ -22,7 +22,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import PINNED_LISTING_MS_MAX
 from coord_client import Acl, ConnectionState, CreateMode
-from coord_client.client import CLOSE_S
+from coord_client._api.client import CLOSE_S
 from tests.support.client.helpers import client_of, settle
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time

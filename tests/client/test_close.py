@@ -20,8 +20,8 @@ from coord_client import (
     Partitioner,
     Scheduler,
     errors,
-    processes,
 )
+from coord_client._holds import processes
 from coord_client.sync import SyncClient, per_process
 from tests.support.client.helpers import client_of
 from tests.support.client.virtual import in_virtual_time

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from coord_client._network.hosts import Host
 from coord_client._network.transport import Link, TcpDialer
-from coord_client.hosts import Host
 
 uvloop = pytest.importorskip("uvloop")
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from coord_client import LiveConfig, connect
-from coord_client.files import overwrite_file, replace_file
+from coord_client._runtime.files import overwrite_file, replace_file
 from tests.support.polling import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs extended attributes")

@@ -20,7 +20,8 @@ from coord.model.errors import (
     OperationTimeoutError,
     TransactionError,
 )
-from coord_client import Group, watches
+from coord_client import Group
+from coord_client._api import watches
 from coord_client.recipes import Membership
 from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.memory_cluster import MemoryCluster

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from coord.model.errors import OperationTimeoutError
 from coord_client import Client, Hold, Lock
-from coord_client.connection import Link
-from coord_client.hosts import Host
-from coord_client.settings import SessionSettings
+from coord_client._network.hosts import Host
+from coord_client._session.connection import Link
+from coord_client._session.settings import SessionSettings
 from tests.support.client.helpers import LOCK_ACLS, settle
 from tests.support.client.memory_cluster import Connection, MemoryCluster
 from tests.support.client.virtual import fast_in_virtual_time, in_virtual_time, now_ms

@@ -8,9 +8,10 @@ from hypothesis import strategies as st
 
 from coord.cli.common import context
 from coord.model.errors import BadArgumentsError, MisuseError
-from coord_client import connect, opening, sync
-from coord_client.hosts import Host, Rotation, parse_connect_string
-from coord_client.retry import BACKOFF_MS_MAX, BACKOFF_MS_MIN, backoff_ms
+from coord_client import connect, sync
+from coord_client._api import opening
+from coord_client._network.hosts import Host, Rotation, parse_connect_string
+from coord_client._network.retry import BACKOFF_MS_MAX, BACKOFF_MS_MIN, backoff_ms
 from tests.support.polling import until
 
 HOSTS = (Host("a", 1), Host("b", 2), Host("c", 3))

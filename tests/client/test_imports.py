@@ -72,7 +72,7 @@ for module in coord_client, coord_client.sync:
     assert not hasattr(module, "absent")
 assert coord_client.caches.config.LiveConfig is coord_client.sync.LiveConfig
 hints = typing.get_type_hints(coord_client.sync.SyncClient.lock)
-assert coord_client.sync_work.SyncJob
+assert coord_client.sync.SyncJob
 
 from coord_client import *
 from coord_client.sync import *

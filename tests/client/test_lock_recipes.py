@@ -30,7 +30,7 @@ from coord_client import (
     sync,
 )
 from coord_client._blocking.loop_thread import Background
-from coord_client.session import Session
+from coord_client._session.session import Session
 
 
 @pytest.fixture

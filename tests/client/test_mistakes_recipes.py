@@ -25,10 +25,10 @@ from coord_client import (
     Scheduler,
     Semaphore,
     WorkQueue,
-    sync_locks,
-    sync_recipes,
-    sync_work,
 )
+from coord_client._blocking import locks as sync_locks
+from coord_client._blocking import recipes as sync_recipes
+from coord_client._blocking import work as sync_work
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
 from tests.support.client.helpers import WRONG_WITH, client_of

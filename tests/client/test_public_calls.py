@@ -15,8 +15,8 @@ import pytest
 
 import coord_client
 from coord_client import OPEN, Client, ConnectionState, caches, discovery, recipes, sync
+from coord_client._runtime.statements import time_limit
 from coord_client.errors import MisuseError, OperationTimeoutError
-from coord_client.statements import time_limit
 from tests.support.client.helpers import client_of
 from tests.support.client.memory_cluster import HOSTS
 from tests.support.client.virtual import fast_in_virtual_time, now_ms

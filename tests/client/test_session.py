@@ -22,9 +22,9 @@ from coord.model.errors import (
 )
 from coord.protocol.native.client import OPENING
 from coord.protocol.native.server import NativeCodec
-from coord_client.operations import NEVER_MS, Kind, Operation
-from coord_client.session import ConnectionState, Session
-from coord_client.settings import SessionSettings
+from coord_client._session.operations import NEVER_MS, Kind, Operation
+from coord_client._session.session import ConnectionState, Session
+from coord_client._session.settings import SessionSettings
 from tests.client.session_world import SECRET, Outcome, World
 from tests.support.node.single import Peer, Single, create
 

@@ -12,8 +12,8 @@ from coord.cli.root import root
 from coord.model.acl import READ, Acl
 from coord.testing import Cluster
 from coord_client import CreateMode, connect, sync
+from coord_client._api.subtree import DELETES_IN_FLIGHT, RACES_MAX
 from coord_client.errors import NoAuthError, NoNodeError, NotEmptyError
-from coord_client.subtree import DELETES_IN_FLIGHT, RACES_MAX
 
 
 @pytest.mark.slow

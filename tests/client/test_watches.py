@@ -18,7 +18,8 @@ from coord.model.errors import (
 )
 from coord.node.gateway.watches import subtrees
 from coord.protocol.native.server import NativeCodec
-from coord_client import ChangeKind, WatchBatch, WatchStream, watches
+from coord_client import ChangeKind, WatchBatch, WatchStream
+from coord_client._api import watches
 from coord_client._network.cluster_choice import IDENTIFY
 from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.memory_cluster import MemoryCluster

@@ -15,7 +15,7 @@ import pytest
 from coord.model import errors
 from coord.model import requests as rq
 from coord.protocol.native.client import Reply
-from coord_client.operations import NEVER_MS, Kind, Operation
+from coord_client._session.operations import NEVER_MS, Kind, Operation
 from jepsen_lite import history_file
 from jepsen_lite.clients import native
 from jepsen_lite.clients.store import (

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.model.errors import CompactedError
-from coord_client.values import LogRun
+from coord_client._session.values import LogRun
 from jepsen_lite.clusters import log_follower
 from jepsen_lite.clusters.local import SETTINGS
 from jepsen_lite.clusters.log_follower import LogFollower, whole_log

@@ -17,7 +17,7 @@ import pytest
 
 from coord.migrate.wire import Ensemble, connected
 from coord.protocol.zookeeper.jute import OPEN_ON_WIRE, packed_buffer
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 from tests.migrate.conftest import CREDENTIALS, SUPER_DIGEST, coord, dump, kazoo
 from tests.support.cluster.processes import HOST, Cluster, four_letter_word, free_port
 from tests.support.polling import HANG_AFTER_S, wait_until

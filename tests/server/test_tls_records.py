@@ -9,7 +9,7 @@ import pytest
 
 from coord.app.tls import ServerTls
 from coord.server.listener import ClientListener
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.node import zookeeper as zk
 from tests.support.node.single import Single
 from tests.support.polling import until

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from unittest import mock
 
 from coord_client import Job, Partitioner, ReadWriteLock, Semaphore
+from coord_client._session.session import Session
 from coord_client.caches import TreeCache
-from coord_client.session import Session
 from jepsen_lite import cli
 
 

@@ -16,7 +16,7 @@ from kazoo.client import KazooClient
 from coord.model.acl import Acl
 from coord.model.znode import CreateMode
 from coord_client import connect
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.cluster.processes import HOST, Cluster, four_letter_word, free_port
 
 pytestmark = pytest.mark.integration

@@ -12,10 +12,10 @@ import pytest
 from coord.app.tls import ServerTls
 from coord.tls import acceptor as accepting
 from coord.tls.stream import dial
-from coord_client import tls as client_tls
+from coord_client._network import tls as client_tls
+from coord_client._network.hosts import Host
+from coord_client._network.tls import tls_context
 from coord_client._network.transport import Link, TcpDialer
-from coord_client.hosts import Host
-from coord_client.tls import tls_context
 from tests.support.polling import until
 from tests.support.tls.pki import Pki, configured
 

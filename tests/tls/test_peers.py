@@ -19,7 +19,7 @@ from coord.node.peers.roster import Roster
 from coord.node.peers.transport import PeerTransport
 from coord.raft.types import Member, Membership
 from coord.tls.peers import PeerTls
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.polling import until
 from tests.support.tls.pki import Pki, configured
 

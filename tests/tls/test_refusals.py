@@ -22,9 +22,9 @@ from coord.model.requests import STATUS
 from coord.protocol.native.client import OPENING
 from coord.tls.authority import Holder
 from coord_client import Client, connect
+from coord_client._network.tls import tls_context
 from coord_client._network.transport import TcpDialer
-from coord_client.settings import SessionSettings
-from coord_client.tls import tls_context
+from coord_client._session.settings import SessionSettings
 from tests.support.cluster.processes import HOST, Cluster, free_port
 from tests.support.tls.pki import Pki, crl
 

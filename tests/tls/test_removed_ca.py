@@ -15,7 +15,7 @@ from coord.cli.common.ask import Answer
 from coord.health.diagnosis import diagnose
 from coord.health.status_views import NodeView
 from coord.tls import authority
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.tls.other_ca import Party, pem
 from tests.support.tls.pki import DAY, Pki, configured, crl
 from tests.support.tls.serving import HOST, Echo, connect, is_served, listening

@@ -11,7 +11,7 @@ import pytest
 
 from coord.app.tls import ServerTls
 from coord.tls.stream import TlsStream
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.tls.pki import configured, crl
 from tests.support.tls.serving import HOST, connect, is_served, listening
 

@@ -18,7 +18,7 @@ from coord.model.errors import ConfigError
 from coord.model.requests import STATUS
 from coord.tls import authority
 from coord.tls.failures import HandshakeError
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.tls.other_ca import Party, pem
 from tests.support.tls.pki import DAY, Pki, configured, crl
 from tests.support.tls.serving import HOST, Echo, connect, is_served, listening

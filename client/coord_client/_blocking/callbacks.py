@@ -17,11 +17,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
+from coord_client._api.arguments import check_function, checked_result
 from coord_client._blocking.greenlets import Channel, Mailbox
 from coord_client._runtime.forks import fork_count
 from coord_client._runtime.log import log
 from coord_client._runtime.threads import native_lock
-from coord_client.arguments import check_function, checked_result
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
 
 from coord_client._blocking.loop_thread import Background
-from coord_client.operations import OperationCancelledError
+from coord_client._session.operations import OperationCancelledError
 
 T = TypeVar("T")
 

@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable
 from functools import partial
 
-from coord_client import processes
+from coord_client._api.client import Client
 from coord_client._blocking.loop_thread import Background, on_new_thread
+from coord_client._holds import processes
 from coord_client._holds.work import POLL_S, Work
 from coord_client._runtime.log import log
-from coord_client.client import Client
 
 
 class Ending:

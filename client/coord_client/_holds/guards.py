@@ -7,7 +7,7 @@ from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
 from coord.model.requests import Guard, Multi
-from coord_client.operations import Operation
+from coord_client._session.operations import Operation
 
 
 class Losable(Protocol):

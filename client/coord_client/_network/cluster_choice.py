@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 from coord.model.errors import OK
 from coord.model.requests import STATUS, Admin
 from coord.protocol.native.client import Reply
-from coord_client.hosts import Host
-from coord_client.retry import BACKOFF_MS_MAX
+from coord_client._network.hosts import Host
+from coord_client._network.retry import BACKOFF_MS_MAX
 
 IDENTIFY: Final = Admin(STATUS, {})
 """The request for a server's cluster id. In every release, it needs no session and no quorum."""

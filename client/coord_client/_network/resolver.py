@@ -12,8 +12,8 @@ import time
 from functools import partial
 from typing import Final
 
+from coord_client._network.hosts import Host
 from coord_client._runtime.threads import offload, original
-from coord_client.hosts import Host
 
 KEPT_S: Final = 60.0
 """The maximum age of a finished lookup that no caller has read. An older lookup is repeated."""

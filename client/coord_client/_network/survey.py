@@ -10,8 +10,8 @@ from typing import Final
 from coord.model.errors import ProtocolError
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord_client._network.cluster_choice import IDENTIFY, Identity, Survey
+from coord_client._network.hosts import Host
 from coord_client._network.transport import DIAL_ERRORS, Dial, Link, TcpDialer, reason_of
-from coord_client.hosts import Host
 
 GRACE_S: Final = 0.5
 """How long to wait for the other hosts once a server of a usable cluster has reported a quorum.

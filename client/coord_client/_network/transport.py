@@ -16,9 +16,9 @@ from typing import Final, Protocol, cast
 from coord.model.causes import MAY_BE_FULL
 from coord.tls.failures import TLS_REQUIRED, HandshakeError, is_hang_up
 from coord.tls.stream import dial_with
+from coord_client._network.hosts import SOCKET_DENIED, Host, shuffled
 from coord_client._network.resolver import Resolver
 from coord_client._runtime.forks import private_socket
-from coord_client.hosts import SOCKET_DENIED, Host, shuffled
 
 DIAL_S: Final = 1.5
 """The longest wait for a name lookup, and separately for connecting to one address, including any

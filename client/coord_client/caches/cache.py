@@ -33,11 +33,18 @@ from coord.model.errors import (
 from coord.model.events import ChangeKind
 from coord.model.paths import join
 from coord.model.znode import Stat
+from coord_client._api.arguments import check_async_client, checked_path
+from coord_client._api.client import Client
+from coord_client._api.listeners import Callbacks, Progress
+from coord_client._api.watches import ChangeFeed
+from coord_client._network.retry import TRANSIENT
 from coord_client._runtime.forks import fork_count
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.loops import check_loop
+from coord_client._runtime.statements import ASYNC_ONLY, enterable
 from coord_client._runtime.threads import native_lock
-from coord_client.arguments import check_async_client, checked_path
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import WatchBatch, WatchChange
 from coord_client.caches.contents import (
     CacheChange,
     CachedNode,
@@ -48,13 +55,6 @@ from coord_client.caches.contents import (
 )
 from coord_client.caches.loading import Scope, pages
 from coord_client.caches.repair import Gaps, Records, has_place, reread
-from coord_client.client import Client
-from coord_client.listeners import Callbacks, Progress
-from coord_client.retry import TRANSIENT
-from coord_client.session import ConnectionState
-from coord_client.statements import ASYNC_ONLY, enterable
-from coord_client.values import WatchBatch, WatchChange
-from coord_client.watches import ChangeFeed
 
 _RETRIED: Final = (CompactedError, ConnectionLostError, ListingExpiredError)
 """Errors that cause a reload without being reported, in addition to the TRANSIENT codes."""

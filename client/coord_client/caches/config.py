@@ -24,18 +24,18 @@ from coord.model.errors import (
     NoNodeError,
 )
 from coord.model.user_input import decode_text
+from coord_client._api.arguments import check_function, checked_result
+from coord_client._api.client import Client
+from coord_client._api.defaults import NO_DEFAULT, Format
+from coord_client._api.listeners import Callbacks, Progress
+from coord_client._runtime.files import replace_file, set_aside
 from coord_client._runtime.log import log, repr_of
+from coord_client._runtime.statements import ASYNC_ONLY, enterable
 from coord_client._runtime.threads import offload
-from coord_client.arguments import check_function, checked_result
+from coord_client._session.operations import NotLoadedError
+from coord_client._session.session import ConnectionState
 from coord_client.caches.cache import NodeCache
 from coord_client.caches.contents import CachedNode, CacheUpdate
-from coord_client.client import Client
-from coord_client.defaults import NO_DEFAULT, Format
-from coord_client.files import replace_file, set_aside
-from coord_client.listeners import Callbacks, Progress
-from coord_client.operations import NotLoadedError
-from coord_client.session import ConnectionState
-from coord_client.statements import ASYNC_ONLY, enterable
 
 T = TypeVar("T")
 Source = Literal["cluster", "file", "default"]

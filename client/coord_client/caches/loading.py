@@ -8,8 +8,8 @@ from enum import Enum
 
 from coord.model.errors import NoNodeError
 from coord.model.paths import parent_of
-from coord_client.client import Client
-from coord_client.subtree import walk_pages
+from coord_client._api.client import Client
+from coord_client._api.subtree import walk_pages
 
 
 class Scope(Enum):

@@ -15,10 +15,10 @@ from coord.model.errors import NoAuthError, NoNodeError
 from coord.model.paths import ROOT, join, parent_of
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
+from coord_client._api.client import Client
+from coord_client._api.subtree import READS_IN_FLIGHT
 from coord_client.caches.contents import Contents
 from coord_client.caches.loading import Scope
-from coord_client.client import Client
-from coord_client.subtree import READS_IN_FLIGHT
 
 Records = dict[str, bytes | None]
 """Packed Stat + data by path. None stands for a znode that does not exist."""

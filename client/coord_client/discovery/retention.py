@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from coord.model.instances import Instance
-from coord_client.defaults import RETAIN_S as RETAIN_S  # noqa: PLC0414
+from coord_client._api.defaults import RETAIN_S as RETAIN_S  # noqa: PLC0414
 from coord_client.discovery.state import ServiceState
 
 

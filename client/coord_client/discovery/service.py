@@ -20,15 +20,15 @@ from coord.model.errors import (
 )
 from coord.model.instances import SERVICES_ROOT, Instance
 from coord.model.recipes import drain_marker_of
+from coord_client._api.client import Client
+from coord_client._network.retry import TRANSIENT
 from coord_client._runtime.log import log, repr_of
-from coord_client.client import Client
+from coord_client._runtime.statements import ASYNC_ONLY, enterable, time_limit
+from coord_client._session.session import ConnectionState
 from coord_client.discovery.views import service_path
 from coord_client.recipes.group import Group, Membership
 from coord_client.recipes.hold import give_back, release_on_exit
 from coord_client.recipes.sequence import steps_of
-from coord_client.retry import TRANSIENT
-from coord_client.session import ConnectionState
-from coord_client.statements import ASYNC_ONLY, enterable, time_limit
 
 
 class Service:

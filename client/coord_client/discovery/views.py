@@ -13,17 +13,17 @@ from typing import Any, Final, Generic, Self, TypeVar
 from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.instances import SERVICES_ROOT, checked_name
 from coord.model.paths import join, name_of, parent_of
+from coord_client._api.arguments import checked_path
+from coord_client._api.client import Client
+from coord_client._api.defaults import NO_DEFAULT
+from coord_client._api.listeners import Callbacks
 from coord_client._runtime.log import repr_like
-from coord_client.arguments import checked_path
+from coord_client._runtime.statements import ASYNC_ONLY, enterable
+from coord_client._session.session import ConnectionState
 from coord_client.caches import Cache, CacheUpdate, ConfigValues, TreeCache
-from coord_client.client import Client
-from coord_client.defaults import NO_DEFAULT
 from coord_client.discovery.retention import RETAIN_S
 from coord_client.discovery.roster import Roster
 from coord_client.discovery.state import ServiceState
-from coord_client.listeners import Callbacks
-from coord_client.session import ConnectionState
-from coord_client.statements import ASYNC_ONLY, enterable
 
 T = TypeVar("T")
 

@@ -23,16 +23,16 @@ from coord.model.errors import (
 from coord.model.paths import name_of
 from coord.model.recipes import MARK_PREFIX, sequence_of, wrong_content
 from coord.model.znode import CreateMode
+from coord_client._api.client import Client
+from coord_client._api.watches import WatchStream
 from coord_client._runtime.log import repr_of
-from coord_client.client import Client
+from coord_client._runtime.statements import ASYNC_ONLY, not_enterable
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import Created, Node, WatchBatch
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.repair import report_stray, warn_once
 from coord_client.recipes.sequence import claim, steps_of
-from coord_client.session import ConnectionState
-from coord_client.statements import ASYNC_ONLY, not_enterable
-from coord_client.values import Created, Node, WatchBatch
-from coord_client.watches import WatchStream
 
 _MARK: Final = MARK_PREFIX + b"barrier"
 _CLOSED: Final = "closed"

@@ -11,9 +11,9 @@ from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, TooLargeError, TransactionError
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.recipe_steps import Commit, cause_of, raise_failed_guard
-from coord_client.arguments import checked_data
-from coord_client.client import Client
-from coord_client.transaction import Operations
+from coord_client._api.arguments import checked_data
+from coord_client._api.client import Client
+from coord_client._api.transaction import Operations
 
 
 def checked_batch(items: Iterable[bytes], txn: Operations | None) -> list[bytes]:

@@ -11,8 +11,8 @@ from typing import Final
 from coord.model.acl import WRITE, Acl
 from coord.model.errors import NodeExistsError, NoNodeError
 from coord.model.recipes import wrong_content
+from coord_client._api.client import Client
 from coord_client._runtime.log import repr_of
-from coord_client.client import Client
 from coord_client.recipes.directory import Directory, checked_int
 
 _VALUE: Final = "value"

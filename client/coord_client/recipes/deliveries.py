@@ -32,9 +32,9 @@ from coord.model.recipes import sequence_of
 from coord.model.work_queues import LETTER, DeadLetter, id_of, letter_of, letter_prefix
 from coord.model.znode import CreateMode
 from coord_client._runtime.log import log
+from coord_client._session.values import Created, Node
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.repair import report_stray
-from coord_client.values import Created, Node
 
 T = TypeVar("T")
 

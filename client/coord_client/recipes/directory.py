@@ -21,13 +21,13 @@ from coord.model.inherit_rules import EXACT_COPY, is_exact_copy
 from coord.model.paths import join
 from coord.model.recipe_steps import RecipeSteps
 from coord.model.znode import CreateMode, Stat
-from coord_client.arguments import check_async_client, checked_acl, checked_path
-from coord_client.client import Client
+from coord_client._api.arguments import check_async_client, checked_acl, checked_path
+from coord_client._api.client import Client
+from coord_client._runtime.statements import time_limit
+from coord_client._session.values import Created
 from coord_client.recipes.hold import outcome_of
 from coord_client.recipes.repair import pause_before_repair
 from coord_client.recipes.sequence import claim, first_of, steps_of
-from coord_client.statements import time_limit
-from coord_client.values import Created
 
 T = TypeVar("T")
 

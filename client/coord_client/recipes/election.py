@@ -18,22 +18,22 @@ from coord.model.errors import (
 )
 from coord.model.paths import join
 from coord.model.recipes import HOLDER, kind_of, refuse_beside_line
+from coord_client._api.arguments import check_function
+from coord_client._api.client import Client
 from coord_client._holds.work import closing_error
-from coord_client._runtime.log import log, repr_of
-from coord_client.arguments import check_function
-from coord_client.client import Client
-from coord_client.recipes.hold import Hold
-from coord_client.recipes.lock import Holder, Lock
-from coord_client.recipes.sequence import claim, is_foreign_contender, wait_foreign_contenders_gone
-from coord_client.recipes.supervision import supervise
-from coord_client.retry import (
+from coord_client._network.retry import (
     BACKOFF_MS_MAX,
     STEADY_TERM_MS,
     TEMPORARY_ERRORS,
     failed_term_pause_ms,
 )
-from coord_client.session import ConnectionState
-from coord_client.statements import enterable
+from coord_client._runtime.log import log, repr_of
+from coord_client._runtime.statements import enterable
+from coord_client._session.session import ConnectionState
+from coord_client.recipes.hold import Hold
+from coord_client.recipes.lock import Holder, Lock
+from coord_client.recipes.sequence import claim, is_foreign_contender, wait_foreign_contenders_gone
+from coord_client.recipes.supervision import supervise
 
 _AT_ONCE_MS: Final = 100
 

@@ -14,7 +14,7 @@ from coord.model.limits import TXN_OPERATIONS_MAX
 from coord.model.paths import join, parent_of
 from coord.model.recipes import queue_of
 from coord.model.requests import Delete, Guard, Operation
-from coord_client.client import Client
+from coord_client._api.client import Client
 
 
 async def plan(client: Client, grant: Guard, own: str, identity: str) -> tuple[Operation, ...]:

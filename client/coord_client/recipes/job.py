@@ -25,15 +25,15 @@ from coord.model.work_queues import (
     add_items,
     id_of,
 )
+from coord_client._api.transaction import Operations
 from coord_client._holds.work import is_shutdown
 from coord_client._runtime.loops import check_loop
+from coord_client._runtime.statements import ASYNC_ONLY
+from coord_client._session.values import Created, Node
 from coord_client.recipes.deliveries import Deliveries, Delivery
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.hold import Hold, release_on_exit
 from coord_client.recipes.job_search import cluster_time_ms
-from coord_client.statements import ASYNC_ONLY
-from coord_client.transaction import Operations
-from coord_client.values import Created, Node
 
 DELAY_S_MAX: Final = 10**9
 _SIGNAL_S: Final = 0.1

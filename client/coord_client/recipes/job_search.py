@@ -20,13 +20,13 @@ from coord.model.types import ReadLevel
 from coord.model.work_queues import (
     ITEM,
 )
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
+from coord_client._session.values import Created, Node
 from coord_client.recipes.claim_order import ClaimOrder, Overlapping
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.hold import Hold, outcome_of
 from coord_client.recipes.repair import report_stray
-from coord_client.values import Created, Node
 
 J = TypeVar("J", bound=Hold)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, KeysView
 from dataclasses import dataclass
 from typing import Final
 
-from coord_client.retry import STEADY_TERM_MS
+from coord_client._network.retry import STEADY_TERM_MS
 
 _OFFER_S: Final = (60, 120, 240, 480)
 """The durations of successive offers. They grow because taking a partition back interrupts its new

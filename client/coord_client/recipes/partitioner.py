@@ -30,12 +30,15 @@ from coord.model.partitioners import MEMBERS, OWNERS, decode_names, encode_names
 from coord.model.paths import name_of
 from coord.model.recipe_steps import cause_of, checked_member_name
 from coord.model.recipes import MARKS
+from coord_client._api.arguments import check_function, checked_data, checked_path, checked_seconds
+from coord_client._api.client import Client
+from coord_client._api.defaults import OFFER_AFTER_S
+from coord_client._api.listeners import Progress
+from coord_client._network.retry import STEADY_TERM_MS, TEMPORARY_ERRORS, failed_term_pause_ms
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.loops import check_loop
-from coord_client.arguments import check_function, checked_data, checked_path, checked_seconds
-from coord_client.client import Client
-from coord_client.defaults import OFFER_AFTER_S
-from coord_client.listeners import Progress
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import Created
 from coord_client.recipes.assignment import assign, may_stay
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.group import Group, GroupView, Membership
@@ -44,9 +47,6 @@ from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.offers import OFFERS_OVER_S, Offers
 from coord_client.recipes.repair import pause_before_repair, warn_once
 from coord_client.recipes.sequence import first_of, wait_gone
-from coord_client.retry import STEADY_TERM_MS, TEMPORARY_ERRORS, failed_term_pause_ms
-from coord_client.session import ConnectionState
-from coord_client.values import Created
 
 PARTITIONS_MAX: Final = 4_096
 """The most partitions that a member may list. One member may have to own them all, and a session

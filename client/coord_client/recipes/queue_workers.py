@@ -9,15 +9,15 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, Protocol
 
 from coord.model.errors import CoordError, GuardError
+from coord_client._api.client import Client
 from coord_client._holds.work import Work
+from coord_client._network.retry import TEMPORARY_ERRORS
 from coord_client._runtime.log import log
-from coord_client.client import Client
+from coord_client._session.session import ConnectionState
 from coord_client.recipes.directory import checked_int
 from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import WrongFunctionError
 from coord_client.recipes.sequence import first_of
-from coord_client.retry import TEMPORARY_ERRORS
-from coord_client.session import ConnectionState
 
 CONCURRENCY_MAX: Final = 4_096
 """A session is limited in its znodes and requests, and each running job needs some of both."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from coord_client._api.client import Client
 from coord_client._runtime.log import log
-from coord_client.client import Client
 
 _REPORTED_MAX: Final = 1_000
 """The most warnings that ``warn_once`` logs per client. It bounds the log and memory use."""

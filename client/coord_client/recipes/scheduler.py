@@ -15,10 +15,10 @@ from typing import Final
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, CoordError, MisuseError
 from coord.model.text import printable
+from coord_client._api.arguments import check_function, checked_seconds
+from coord_client._api.client import Client
 from coord_client._holds.work import finish
 from coord_client._runtime.log import log, repr_of
-from coord_client.arguments import check_function, checked_seconds
-from coord_client.client import Client
 from coord_client.recipes.directory import checked_int
 from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.scheduling.history import KEEP_MAX, RunRecord

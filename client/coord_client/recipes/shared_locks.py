@@ -20,15 +20,15 @@ from coord.model.recipe_steps import Contender, PlaceLostError
 from coord.model.recipes import CONTENDER, READ_WRITE_LOCK, READER, SEMAPHORE, blockers_of
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
+from coord_client._api.arguments import checked_acl
+from coord_client._api.client import Client
 from coord_client._runtime.log import repr_of
-from coord_client.arguments import checked_acl
-from coord_client.client import Client
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
+from coord_client._session.values import Created
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import BaseLock
 from coord_client.recipes.mistakes import NEEDS_SIDE, READ_WRITE_ADVICE, Advised
 from coord_client.recipes.sequence import QueueEntry, first_of, wait_session_end
-from coord_client.values import Created
 
 _WATCHES_MAX: Final = 8
 """The most contenders that a waiter watches individually. With more, it watches their parent."""

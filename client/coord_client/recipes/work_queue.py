@@ -26,11 +26,15 @@ from coord.model.work_queues import (
     DeadLetter,
     requeue,
 )
+from coord_client._api.arguments import check_function, checked_data
+from coord_client._api.client import Client
+from coord_client._api.defaults import BACKOFF_S
+from coord_client._api.transaction import Operations
 from coord_client._holds.cache_waits import naming_copies
 from coord_client._runtime.log import repr_of
-from coord_client.arguments import check_function, checked_data
-from coord_client.client import Client
-from coord_client.defaults import BACKOFF_S
+from coord_client._runtime.statements import enterable, not_enterable
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import Created, Node
 from coord_client.recipes.batches import checked_batch, commit_with, too_large
 from coord_client.recipes.deliveries import Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
@@ -39,10 +43,6 @@ from coord_client.recipes.job_search import JobSearch
 from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.queue_workers import QueueWorkers
 from coord_client.recipes.supervision import supervise
-from coord_client.session import ConnectionState
-from coord_client.statements import enterable, not_enterable
-from coord_client.transaction import Operations
-from coord_client.values import Created, Node
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999

@@ -17,8 +17,8 @@ from coord.agent.tasks import Report
 from coord.model.errors import BadArgumentsError
 from coord.model.instances import checked_address
 from coord_client import Client
+from coord_client._runtime.files import replace_file
 from coord_client.discovery import Catalog, ServiceState
-from coord_client.files import replace_file
 
 SAVE_INTERVAL_S: Final = 1.0
 

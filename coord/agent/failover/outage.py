@@ -12,9 +12,9 @@ from coord.agent.failover.election import Election, Resource, ResourceError
 from coord.model.errors import CoordError, NoNodeError
 from coord.model.paths import join
 from coord.model.recipes import queue_of
+from coord_client._session.values import Created
 from coord_client.recipes import Hold, LeaderElection
 from coord_client.recipes.sequence import first_of
-from coord_client.values import Created
 
 if TYPE_CHECKING:
     from coord_client import Client

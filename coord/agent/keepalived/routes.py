@@ -10,7 +10,7 @@ import subprocess
 
 from coord.agent.shell import find_program
 from coord.model.errors import CoordError
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 
 
 def devices_to(hosts: str) -> set[str]:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from coord.model.errors import ConfigError
 from coord.model.user_input import decode_text
-from coord_client.files import read_bytes
+from coord_client._runtime.files import read_bytes
 
 _FILE_BYTES_MAX: Final = 4 * 1_024 * 1_024
 _DEPTH_MAX: Final = 20

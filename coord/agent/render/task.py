@@ -31,8 +31,8 @@ from coord.file_lookup import exists
 from coord.model.errors import BadArgumentsError, ConfigError, CoordError, StorageError
 from coord.model.instances import SERVICES_ROOT, Instance
 from coord_client import Client
+from coord_client._runtime.files import Owner
 from coord_client.discovery.retention import RETAIN_S
-from coord_client.files import Owner
 
 FIRST_RETRY_S: Final = 0.25
 REJECTED_RETRY_S: Final = 60.0

@@ -22,7 +22,7 @@ from jinja2.sandbox import SandboxedEnvironment
 from coord.agent.tasks import MissingFileError
 from coord.file_lookup import exists
 from coord.model.errors import BadArgumentsError, ConfigError, CoordError
-from coord_client.files import read_text
+from coord_client._runtime.files import read_text
 
 SHIPPED: Final = ("haproxy", "nginx", "keepalived", "prometheus")
 READERS: Final = ("instances", "services", "get", "children", "resolve")

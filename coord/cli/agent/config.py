@@ -25,7 +25,7 @@ from coord.cli.common import context, credentials, system_text, tls
 from coord.cli.common.parsing import SHELL_COMMAND
 from coord.model.errors import ConfigError, CoordError
 from coord.tls.files import CERT_FILE, TlsFiles
-from coord_client.hosts import join_hosts, parse_connect_string
+from coord_client._network.hosts import join_hosts, parse_connect_string
 
 if TYPE_CHECKING:
     from coord.agent.cron.task import CronSettings

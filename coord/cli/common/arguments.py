@@ -17,7 +17,7 @@ from coord.model import paths
 from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.types import ReadLevel
 from coord.model.user_input import parse_duration_s, parse_size_bytes, trim_path
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -32,8 +32,8 @@ from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_req
 from coord.tls.failures import TLS_REQUIRED, HandshakeError, is_hang_up
 from coord.tls.stream import dial
 from coord_client._network.auth_source import AuthSource, Offer
+from coord_client._network.hosts import SOCKET_PREFIX, Host, parse_connect_string, parse_host
 from coord_client._network.kerberos import token_for
-from coord_client.hosts import SOCKET_PREFIX, Host, parse_connect_string, parse_host
 
 PATIENCE_S: Final = 2.0
 """A short time limit for a server's reply, used mainly once another server has answered."""

@@ -18,7 +18,7 @@ from coord.cli.common.arguments import HOSTS, DurationType
 from coord.cli.common.option_help import CommonOption
 from coord.cli.common.tls import pop_context, tls_options
 from coord.model.errors import CoordError, OperationTimeoutError
-from coord_client.hosts import SOCKET_PREFIX
+from coord_client._network.hosts import SOCKET_PREFIX
 
 if TYPE_CHECKING:
     import ssl
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from coord.model.requests import Request
     from coord_client import Client
     from coord_client._network.auth_source import AuthSource
-    from coord_client.operations import Kind
+    from coord_client._session.operations import Kind
 
 T = TypeVar("T")
 

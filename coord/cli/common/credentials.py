@@ -77,7 +77,7 @@ def source_of(
     if file is None or not os.path.isfile(file):  # noqa: PTH113 - Path.is_file can raise
         return None
     from coord_client._network.auth_source import AuthSource
-    from coord_client.credentials import checked_credentials
+    from coord_client._session.credentials import checked_credentials
 
     # Do not resolve symlinks, because Kubernetes rotates a Secret by changing one.
     path = file.absolute()
@@ -100,7 +100,7 @@ def source_of(
 
 def text_of(file: Path) -> str:
     """Read a file of secrets. Raises ConfigError."""
-    from coord_client.files import read_text
+    from coord_client._runtime.files import read_text
 
     return read_text(file, bytes_max=FILE_BYTES_MAX)
 

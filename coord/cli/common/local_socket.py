@@ -7,7 +7,7 @@ import socket
 import sys
 
 from coord.model.errors import ConnectionLostError
-from coord_client.hosts import SOCKET_DENIED, SOCKET_PREFIX
+from coord_client._network.hosts import SOCKET_DENIED, SOCKET_PREFIX
 
 
 class SocketDeniedError(ConnectionLostError):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from coord.cli.common import context
 from coord.cli.common.context import Target
 from coord.model import requests
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 
 if TYPE_CHECKING:
     from coord.health.status_views import NodeView

@@ -59,7 +59,7 @@ def pop_context(values: dict[str, Any]) -> ssl.SSLContext | None:
     wanted = values.pop("tls")
     if wanted is False or not (wanted or any(paths)):
         return None
-    from coord_client.tls import tls_context
+    from coord_client._network.tls import tls_context
 
     return tls_context(directory, ca=ca, cert=cert, key=key)
 
@@ -70,7 +70,7 @@ def environment_of(context: ssl.SSLContext | None) -> dict[str, str]:
     Without TLS, even after --no-tls, the result is empty. Overriding the inherited COORD_TLS*
     variables could silently turn TLS off for a child that uses another cluster.
     """
-    from coord_client.tls import ReloadingContext
+    from coord_client._network.tls import ReloadingContext
 
     if not isinstance(context, ReloadingContext):
         return {}

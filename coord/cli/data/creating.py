@@ -15,12 +15,12 @@ from coord.model.errors import CoordError, NoAuthError, NodeExistsError, NoNodeE
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create
 from coord.model.znode import CreateMode, Stat
-from coord_client.operations import Kind
-from coord_client.subtree import RACES_MAX, create_above
+from coord_client._api.subtree import RACES_MAX, create_above
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord_client import Client
-    from coord_client.values import Created
+    from coord_client._session.values import Created
 
 
 class NewZnode(NamedTuple):

@@ -16,7 +16,7 @@ from coord.model import requests as rq
 from coord.model.errors import NoAuthError
 from coord.model.types import ReadLevel
 from coord.protocol.native.usage import DEPTH_MAX, Size, Usage, read_usage
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord_client import Client

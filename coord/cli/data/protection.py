@@ -18,7 +18,7 @@ from coord.model.exposure import newly_granted
 from coord.model.inherit_rules import EXACT_COPY
 from coord.model.requests import GetAcl
 from coord.model.types import ReadLevel
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord_client import Client

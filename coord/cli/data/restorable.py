@@ -12,7 +12,7 @@ from coord.model.errors import CoordError, NoAuthError
 from coord.model.paths import parent_of
 from coord.model.znode import CreateMode
 from coord.revert.deletes import can_refill
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord.cli.common.context import Target

@@ -16,7 +16,7 @@ from coord.model.recipes import LOCK_PATH_TTL_MS
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord.revert.past import read_current
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord_client import Client

@@ -19,7 +19,7 @@ from coord.model.user_input import decode_text
 
 if TYPE_CHECKING:
     from coord_client import Client
-    from coord_client.transaction import Result
+    from coord_client._api.transaction import Result
 
 
 @click.command("txn")

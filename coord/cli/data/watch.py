@@ -11,7 +11,7 @@ from coord.cli.common.arguments import path_argument
 from coord.cli.common.context import Target
 from coord.model.events import ChangeKind
 from coord.model.text import printable
-from coord_client.values import ListedNode, WatchBatch, WatchChange
+from coord_client._session.values import ListedNode, WatchBatch, WatchChange
 
 if TYPE_CHECKING:
     from coord_client import Client

@@ -29,7 +29,7 @@ from coord.model.znode import CreateMode, Stat
 
 if TYPE_CHECKING:
     from coord_client import Client
-    from coord_client.values import Created
+    from coord_client._session.values import Created
 
 
 @click.command("set")
@@ -202,7 +202,7 @@ class _CountingDeleter:
         self._client = client
 
     async def delete_subtree(self, path: str) -> None:
-        from coord_client.subtree import delete_with_all_below
+        from coord_client._api.subtree import delete_with_all_below
 
         try:
             await self.delete(path, timeout_s=None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 
 from coord.cli.dev.layout import CLIENT, Layout
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 
 
 def create(layout: Layout) -> None:

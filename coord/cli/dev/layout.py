@@ -13,7 +13,7 @@ from typing import Any, Final
 from coord.file_lookup import exists
 from coord.model.errors import ConfigError
 from coord.store.datadir import modes
-from coord_client.files import replace_file
+from coord_client._runtime.files import replace_file
 
 HOST: Final = "127.0.0.1"
 PEER_PORT_OFFSET: Final = 100

@@ -38,7 +38,7 @@ from coord.model.requests import STATUS
 from coord.model.text import listed
 from coord.store.datadir.load import loading
 from coord.store.datadir.restore import require_empty
-from coord_client.files import read_bytes
+from coord_client._runtime.files import read_bytes
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -22,7 +22,7 @@ from coord.migrate.usability import digest_requirements
 from coord.migrate.versions import WRITES_MAX
 from coord.migrate.wire import Ensemble, connected
 from coord.model.errors import BadArgumentsError, ConfigError, MisuseError, NoNodeError
-from coord_client.hosts import ConnectString, parse_connect_string
+from coord_client._network.hosts import ConnectString, parse_connect_string
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -85,7 +85,7 @@ def zookeeper_ensemble(
     hosts: ConnectString, auth_file: Path | None, tls_dir: Path | None, timeout_s: float
 ) -> Ensemble:
     """Build ZooKeeper's connection settings, without coord's credentials. Raises ConfigError."""
-    from coord_client.tls import tls_context
+    from coord_client._network.tls import tls_context
 
     try:
         variables = {credentials.VARIABLE: os.environ.get(AUTH_VARIABLE, "")}

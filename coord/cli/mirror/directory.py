@@ -21,7 +21,13 @@ from coord.agent.public_values import PRIVATE_MODE
 from coord.cli.mirror.plan import Files, Special, Step, is_excluded
 from coord.model.limits import DATA_BYTES_MAX
 from coord.model.paths import ROOT, check_path, join, name_of, parent_of
-from coord_client.files import BACKUP_SUFFIX, TEMPORARY_PREFIX, Owner, overwrite_file, replace_file
+from coord_client._runtime.files import (
+    BACKUP_SUFFIX,
+    TEMPORARY_PREFIX,
+    Owner,
+    overwrite_file,
+    replace_file,
+)
 
 _VOLUME_LINK: Final = "..data"
 """In a Kubernetes ConfigMap or Secret volume, this links to the current version's directory."""

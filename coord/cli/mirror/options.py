@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from coord_client.files import BACKUP_SUFFIX, Owner
+from coord_client._runtime.files import BACKUP_SUFFIX, Owner
 
 _ID_MAX: Final = 2**32 - 2
 

@@ -16,7 +16,7 @@ from coord.cli.common import system_text
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import DATA_BYTES_MAX
 from coord.model.paths import ROOT, check_path, name_of, parent_of
-from coord_client.files import BACKUP_SUFFIX
+from coord_client._runtime.files import BACKUP_SUFFIX
 
 FILE_NAME_BYTES_MAX: Final = 255
 

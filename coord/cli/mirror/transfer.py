@@ -25,9 +25,9 @@ from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.requests import Create, GetAcl
 from coord_client import CachedNode, Client, CreateMode, ReadLevel, TreeCache
+from coord_client._api.subtree import create_above
+from coord_client._session.operations import Kind
 from coord_client.caches.contents import CacheUpdate, Snapshot
-from coord_client.operations import Kind
-from coord_client.subtree import create_above
 
 POLL_S: Final = 0.5
 UNREADABLE_POLL_S: Final = 5.0

@@ -16,7 +16,7 @@ from coord.cli.pod.founding import Declared
 from coord.cli.pod.server import COORD, Server
 from coord.model.errors import StorageError
 from coord.store.datadir import modes
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 
 log = logging.getLogger(__name__)
 

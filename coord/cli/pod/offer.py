@@ -15,7 +15,7 @@ from urllib.parse import quote
 from coord.cli.pod.connections import FAILURES, connected
 from coord.model.errors import StorageError
 from coord.tls.files import CA_FILE, CERT_FILE, KEY_FILE, TlsFiles
-from coord_client.tls import ReloadingContext
+from coord_client._network.tls import ReloadingContext
 
 log = logging.getLogger(__name__)
 

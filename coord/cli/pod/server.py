@@ -17,7 +17,7 @@ from coord.config.parsers import InitialMember
 from coord.health.status_views import MemberView, NodeView
 from coord.health.stopping import Probe
 from coord.model import requests
-from coord_client.hosts import SOCKET_PREFIX
+from coord_client._network.hosts import SOCKET_PREFIX
 
 COORD: Final = (sys.executable, "-m", "coord")
 _TIMEOUT_S: Final = 5.0

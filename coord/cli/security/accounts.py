@@ -17,7 +17,7 @@ from coord.model.errors import AuthFailedError, NoAuthError, NotReadyError
 
 if TYPE_CHECKING:
     from coord_client import Client
-    from coord_client.admin import Admin
+    from coord_client._api.admin import Admin
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ async def _wait_usable_hosts(target: Target, *, is_denied: bool) -> str:
     from coord.cli.common import ask
     from coord.health.diagnosis import require_one_cluster
     from coord.health.status_views import NodeView
-    from coord_client.hosts import parse_connect_string
+    from coord_client._network.hosts import parse_connect_string
 
     addresses, timeout_s = ask.addresses_of(target.hosts), min(target.timeout_s, _STATUS_S)
     deadline_s = time.monotonic() + target.timeout_s

@@ -29,7 +29,7 @@ from coord.tls.files import (
     read_file,
     read_utf8,
 )
-from coord_client.files import replace_file
+from coord_client._runtime.files import replace_file
 
 CA_KEY_FILE: Final = "ca.key"
 REPLACED_DIRECTORY: Final = ".replaced"

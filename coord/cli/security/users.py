@@ -13,7 +13,7 @@ from coord.cli.common.context import Target
 from coord.cli.security import accounts
 
 if TYPE_CHECKING:
-    from coord_client.admin import Admin
+    from coord_client._api.admin import Admin
 
 _SASL_HELP: Final = "Also allow SASL DIGEST-MD5. This stores an MD5 hash of the password."
 _CERTIFICATE_HELP: Final = (

@@ -18,7 +18,7 @@ from coord.cli.common.streams import require_stdout
 from coord.cli.server.backup_source import Backup, LocalError, copy_checked
 from coord.file_lookup import exists
 from coord.model.errors import CorruptionError
-from coord_client.files import replace_file
+from coord_client._runtime.files import replace_file
 
 _DRAFT_PREFIX: Final = ".coord-backup-"
 _DRAFT_SUFFIX: Final = ".partial"

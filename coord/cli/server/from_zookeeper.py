@@ -24,7 +24,7 @@ from coord.config.zookeeper.translate import Local, Translation, translate
 from coord.model.errors import ConfigError
 from coord.model.networks import is_everywhere
 from coord.model.text import printable
-from coord_client.files import read_bytes
+from coord_client._runtime.files import read_bytes
 
 _FILE_BYTES_MAX: Final = 1_024 * 1_024
 _ADMIN_TIMEOUT_S: Final = 3.0
@@ -223,7 +223,7 @@ def _read_configuration(zoo_cfg: Path, paths: _Paths) -> Properties:
 
 
 def _read_myid(properties: Properties) -> int:
-    from coord_client.files import read_text
+    from coord_client._runtime.files import read_text
 
     if not properties.text("dataDir"):
         raise ConfigError("dataDir is not set, so there is no myid file: pass --id")

@@ -21,7 +21,7 @@ output_option = click.option(
 
 def write_new_file(target: Path, text: str) -> None:
     """Create the file. Raises ConfigError if it exists or cannot be written."""
-    from coord_client.files import replace_file
+    from coord_client._runtime.files import replace_file
 
     try:
         if exists(target, follow_symlinks=False):

@@ -12,7 +12,7 @@ from coord.model.errors import CoordError
 from coord.model.limits import TXN_OPERATIONS_MAX
 from coord.model.recipes import LOCK_PATH_TTL_MS
 from coord_client import Client, connect
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 from jepsen_lite.app.copies import Copy
 from jepsen_lite.clusters.cluster import Cluster
 from jepsen_lite.clusters.coord import CoordCluster

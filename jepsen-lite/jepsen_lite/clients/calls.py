@@ -18,9 +18,9 @@ from coord.model.errors import (
 )
 from coord.model.znode import STAT_BYTES, Stat
 from coord.protocol.native.client import Incoming, Reply
-from coord_client.operations import Kind, Operation, Waiter
-from coord_client.session import Session
-from coord_client.settings import SessionSettings
+from coord_client._session.operations import Kind, Operation, Waiter
+from coord_client._session.session import Session
+from coord_client._session.settings import SessionSettings
 from jepsen_lite.history import UNKNOWN_REVISION, Call, Json, Outcome, to_text
 
 if TYPE_CHECKING:

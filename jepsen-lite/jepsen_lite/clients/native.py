@@ -10,10 +10,10 @@ from weakref import WeakSet
 
 from coord.model import errors
 from coord.model.znode import CreateMode
-from coord_client.client import Client
-from coord_client.connection import Link, TcpDialer
-from coord_client.hosts import Host
-from coord_client.settings import SessionSettings
+from coord_client._api.client import Client
+from coord_client._network.hosts import Host
+from coord_client._session.connection import Link, TcpDialer
+from coord_client._session.settings import SessionSettings
 from jepsen_lite.clients import store
 from jepsen_lite.clients.calls import RecordedSession
 from jepsen_lite.clients.store import Check, Make, Part, Put, Store, Value, Written

@@ -12,7 +12,7 @@ from kazoo import exceptions
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import AsyncResult, SequentialThreadingHandler
 
-from coord_client.hosts import Host
+from coord_client._network.hosts import Host
 from jepsen_lite.clients.calls import plain
 from jepsen_lite.clients.store import (
     Check,

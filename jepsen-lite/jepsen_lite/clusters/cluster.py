@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from coord_client.tls import ReloadingContext
+    from coord_client._network.tls import ReloadingContext
     from jepsen_lite.clients.store import Store
     from jepsen_lite.clusters.network_state import NetworkState
     from jepsen_lite.clusters.process import ServerProcess

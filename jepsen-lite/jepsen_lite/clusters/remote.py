@@ -12,7 +12,7 @@ from typing import Any, Final
 from coord.model.errors import AuthFailedError, CoordError, NoAuthError
 from coord.tls.files import TlsFiles
 from coord_client import connect
-from coord_client.tls import ReloadingContext
+from coord_client._network.tls import ReloadingContext
 from jepsen_lite.clusters.cluster import Cluster, ClusterError
 from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.process import ServerProcess

@@ -16,7 +16,7 @@ from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, OperationTimeoutError
 from coord.model.networks import LOCAL_SOCKET
 from coord_client import Client
-from coord_client.hosts import parse_host
+from coord_client._network.hosts import parse_host
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time, now_ms
 from tests.support.node.accounts import change

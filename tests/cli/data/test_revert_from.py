@@ -34,7 +34,7 @@ from coord.store.query import reader
 from coord.store.recovery.snapshot_file import open_sealed, seal_snapshot
 from coord.testing import Cluster
 from coord_client import Client, digest_id, sync
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 from tests.cli import windows
 from tests.cli.data.revert_world import LOCAL, OWN, World
 

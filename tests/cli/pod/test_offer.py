@@ -10,7 +10,7 @@ import pytest
 
 from coord.cli.pod import offer
 from coord.model.errors import StorageError
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.cluster.processes import free_port
 from tests.support.polling import wait_until
 from tests.support.tls.pki import Pki

@@ -20,7 +20,7 @@ from coord.cli.pod.connections import connected, probe
 from coord.cli.pod.kubernetes import ApiError, Kubernetes
 from coord.cli.pod.plan import Probe
 from coord.model.errors import ForeignDataError, StorageError
-from coord_client.tls import tls_context
+from coord_client._network.tls import tls_context
 from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import free_port
 from tests.support.polling import wait_until

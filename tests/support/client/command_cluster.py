@@ -6,7 +6,7 @@ import asyncio
 
 from coord.model import requests as rq
 from coord_client import Client
-from coord_client.settings import SessionSettings
+from coord_client._session.settings import SessionSettings
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.node.single import create
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import ssl
 
-from coord_client.tls import tls_context
+from coord_client import tls_context
 
 HOST = "127.0.0.1"
 

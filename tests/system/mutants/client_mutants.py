@@ -6,10 +6,10 @@ from typing import Final
 
 from tests.system.mutants.mutant import Edit, Mutant, one
 
-_SESSION = "coord_client.session"
-_OPERATIONS = "coord_client.operations"
-_LIVENESS = "coord_client._network.liveness"
-_WATCHES = "coord_client.watches"
+_SESSION = "coord_client._session.session"
+_OPERATIONS = "coord_client._session.operations"
+_LIVENESS = "coord_client._session.liveness"
+_WATCHES = "coord_client._api.watches"
 _SEQUENCE = "coord_client.recipes.sequence"
 _STEPS = "coord.model.recipe_steps"
 _HOLD = "coord_client.recipes.hold"

@@ -53,7 +53,7 @@ MUTANTS: Final = (
         "resent-read-not-repaired",
         (0,),
         "a resent read does not see the session's later writes",
-        "coord_client.session",
+        "coord_client._session.session",
         "        note_later_writes(again)\n",
         "",
         "resent-reads",

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from coord.model.errors import ProtocolError
-from coord_client.client import Client
-from coord_client.connection import Link
-from coord_client.hosts import Host
-from coord_client.settings import SessionSettings
+from coord_client._api.client import Client
+from coord_client._network.hosts import Host
+from coord_client._session.connection import Link
+from coord_client._session.settings import SessionSettings
 from tests.system.sim.clients import HURRY_MS, PORT
 from tests.system.sim.engine.network import End, Network
 from tests.system.sim.engine.peers import host_name

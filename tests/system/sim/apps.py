@@ -21,10 +21,10 @@ from coord.model.errors import (
     SessionExpiredError,
 )
 from coord.model.znode import Stat
-from coord_client.client import Client
+from coord_client._api.client import Client
+from coord_client._api.watches import PERSISTENT, RECURSIVE, WatchStream
+from coord_client._session.values import ListedNode, WatchBatch
 from coord_client.recipes import Hold, LeaderElection, Lock
-from coord_client.values import ListedNode, WatchBatch
-from coord_client.watches import PERSISTENT, RECURSIVE, WatchStream
 from tests.system.sim import programs
 from tests.system.sim.app_client import AppClient, MakeApp
 from tests.system.sim.history import Holding, Sighting, Subscription

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import ProtocolError
 from coord.protocol.native.client import Incoming
-from coord_client.operations import NEVER_MS, Kind, Operation
-from coord_client.session import Session
-from coord_client.settings import SessionSettings
+from coord_client._session.operations import NEVER_MS, Kind, Operation
+from coord_client._session.session import Session
+from coord_client._session.settings import SessionSettings
 from tests.system.sim.clients import HURRY_MS, PORT, RECONNECT_MS_MAX
 from tests.system.sim.engine.network import End, Network
 from tests.system.sim.engine.peers import host_name

@@ -21,8 +21,8 @@ from coord.model.errors import (
     SessionMovedError,
 )
 from coord.protocol.native.client import Reply
-from coord_client.operations import Kind, Operation, Waiter
-from coord_client.session import ConnectionState, Session
+from coord_client._session.operations import Kind, Operation, Waiter
+from coord_client._session.session import ConnectionState, Session
 from tests.system.sim import programs
 from tests.system.sim.engine.kernel import US_PER_MS
 from tests.system.sim.engine.process import Process

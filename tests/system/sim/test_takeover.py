@@ -17,8 +17,8 @@ import pytest
 
 from coord.node.gateway.sessions import takeover
 from coord_client import LeaderElection
-from coord_client._network.liveness import Liveness
-from coord_client.connection import Connector
+from coord_client._session.connection import Connector
+from coord_client._session.liveness import Liveness
 from tests.support.sampling import sampled
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.cluster import Cluster

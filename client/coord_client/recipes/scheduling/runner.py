@@ -28,8 +28,11 @@ from coord.model.errors import (
     ResultUnknownError,
 )
 from coord.model.events import ChangeKind
+from coord_client._api.client import Client
 from coord_client._holds.work import POLL_S, Work, finish, wait_despite_cancellation
-from coord_client.client import Client
+from coord_client._network.retry import TEMPORARY_ERRORS
+from coord_client._session.session import ConnectionState
+from coord_client._session.values import Created
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.hold import Hold, release_on_exit
 from coord_client.recipes.scheduling import store
@@ -37,9 +40,6 @@ from coord_client.recipes.scheduling.backoff import Backoff, window_s
 from coord_client.recipes.scheduling.clock import CheckedClock
 from coord_client.recipes.scheduling.history import History, RunRecord
 from coord_client.recipes.scheduling.schedule import INTERVAL_MAX_S, Schedule
-from coord_client.retry import TEMPORARY_ERRORS
-from coord_client.session import ConnectionState
-from coord_client.values import Created
 
 AHEAD_S: Final = 60.0
 """A history that reaches this far into the future indicates a wrong clock."""

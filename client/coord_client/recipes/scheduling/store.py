@@ -30,7 +30,7 @@ from coord.model.paths import join
 from coord.model.recipe_steps import cause_of
 from coord.model.requests import Compare, Create, Delete, Operation, Set
 from coord.model.znode import CreateMode
-from coord_client.client import Client
+from coord_client._api.client import Client
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.scheduling.history import PAGE_ENTRIES, History, RunRecord
 

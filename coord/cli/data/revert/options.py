@@ -13,7 +13,7 @@ from coord.cli.common.progress import Progress
 from coord.cli.data.revert.sources import Options, Scope
 from coord.model.errors import BadArgumentsError
 from coord.revert.exclusions import Exclusions, check_below
-from coord_client.hosts import parse_connect_string
+from coord_client._network.hosts import parse_connect_string
 
 from_path_option: Final = click.option(
     "--from-path",

@@ -38,7 +38,7 @@ from coord.revert.writes import (
     writes_of,
 )
 from coord_client import digest_id
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord_client import Client

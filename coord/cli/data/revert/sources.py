@@ -33,7 +33,7 @@ from coord.revert.readable import Export
 from coord.revert.reasons import Reason
 from coord.revert.revisions import Span, format_spans, read_revisions
 from coord.revert.saved import Saved, at_source, compare, read_copy
-from coord_client.operations import Kind
+from coord_client._session.operations import Kind
 
 if TYPE_CHECKING:
     from coord_client import Client

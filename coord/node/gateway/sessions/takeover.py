@@ -7,7 +7,7 @@ ordinary expiry. The expiry names the session's generation (attach counter) on t
 connection, so it has no effect if the client has attached again on any server meanwhile.
 
 The session can thus end before its timeout. To be safe, a client that has not attached again stops
-relying on its locks before the period ends (see ``coord_client._network.liveness``). The wait is
+relying on its locks before the period ends (see ``coord_client._session.liveness``). The wait is
 not replicated: if this server fails during the period, the session times out as usual.
 """
 

@@ -10,8 +10,8 @@ from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, NoAuthError, NotReadyError
 from coord.model.paths import ROOT
 from coord.model.znode import Stat
-from coord_client.operations import Kind
-from coord_client.values import Digest, LogRun, Members
+from coord_client._session.operations import Kind
+from coord_client._session.values import Digest, LogRun, Members
 
 
 class Admin:

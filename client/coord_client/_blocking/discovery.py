@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Self, TypeVar
 
+from coord_client._api.client import Client
+from coord_client._blocking.caches import SyncFollower
 from coord_client._blocking.loop_thread import Background
 from coord_client._runtime.log import repr_like
-from coord_client.client import Client
+from coord_client._runtime.statements import BLOCKING_ONLY
 from coord_client.discovery import Catalog, Instance, Service, ServiceState, ServiceView
 from coord_client.discovery.views import View
-from coord_client.statements import BLOCKING_ONLY
-from coord_client.sync_caches import SyncFollower
 
 T = TypeVar("T")
 

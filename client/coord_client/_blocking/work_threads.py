@@ -8,14 +8,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar
 
+from coord_client._api.client import Client
 from coord_client._blocking.cancellation import Call
 from coord_client._blocking.loop_thread import Background, Worker
+from coord_client._blocking.recipes import for_this_thread
 from coord_client._holds.work import finish
-from coord_client.client import Client
-from coord_client.operations import OperationCancelledError
+from coord_client._session.operations import OperationCancelledError
+from coord_client._session.session import ConnectionState
 from coord_client.recipes.mistakes import call_work
-from coord_client.session import ConnectionState
-from coord_client.sync_recipes import for_this_thread
 
 H = TypeVar("H")
 

@@ -14,6 +14,7 @@ from coord.clocks import boot_clock_ns
 from coord.model.errors import AuthFailedError, CoordError, ProtocolError
 from coord.model.requests import Auth
 from coord_client._network.cluster_choice import Action, ClusterChoice, Survey
+from coord_client._network.hosts import Host, Rotation, shuffled
 from coord_client._network.survey import survey_hosts
 from coord_client._network.transport import (
     DIAL_ERRORS,
@@ -25,9 +26,8 @@ from coord_client._network.transport import (
     reason_of,
 )
 from coord_client._runtime.log import log, outage_log
-from coord_client.hosts import Host, Rotation, shuffled
-from coord_client.operations import NEVER_MS
-from coord_client.session import NO_FAILURES, ConnectionState, Session
+from coord_client._session.operations import NEVER_MS
+from coord_client._session.session import NO_FAILURES, ConnectionState, Session
 
 __all__ = [
     "DIAL_S",

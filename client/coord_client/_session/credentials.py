@@ -27,8 +27,8 @@ from coord.model.requests import KERBEROS, Auth
 from coord.protocol.native.client import Reply, encode_request
 from coord.protocol.native.requests import CREDENTIAL_BYTES_MAX, SCHEME_BYTES_MAX
 from coord_client._network.auth_source import AuthSource
-from coord_client.operations import Waiter
-from coord_client.retry import TRANSIENT
+from coord_client._network.retry import TRANSIENT
+from coord_client._session.operations import Waiter
 
 CREDENTIALS_MAX: Final = 16
 """Limits a client's number of credentials, because every reconnect sends them all."""

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from coord.model.errors import MisuseError
+from coord_client._api.arguments import check_function, checked_result
 from coord_client._runtime.log import log
-from coord_client.arguments import check_function, checked_result
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from coord.model.errors import (
 )
 from coord.model.requests import RESULT_OF, Admin, Exists, Get, Request
 from coord.protocol.native.client import Reply
-from coord_client.resent_reads import LaterWrite, ResentRead
+from coord_client._session.resent_reads import LaterWrite, ResentRead
 
 NEVER_MS: Final = 1 << 62
 """A deadline or timeout that never expires."""

@@ -21,7 +21,7 @@ from coord.model.paths import ROOT, parent_of
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
 from coord.protocol.native.client import Reply
-from coord_client.subtree import RACES_MAX
+from coord_client._api.subtree import RACES_MAX
 
 Send = Callable[[rq.Request], Awaitable[Reply]]
 Steps = list[rq.Operation | rq.Refuse]

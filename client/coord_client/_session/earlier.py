@@ -22,7 +22,7 @@ from coord.model.errors import (
 from coord.model.limits import REVISION_MAX
 from coord.model.znode import Stat, cversion_of
 from coord.protocol.native.client import Reply
-from coord_client.values import Node
+from coord_client._session.values import Node
 
 Ask = Callable[[rq.Request], Awaitable[Reply]]
 State = tuple[bytes | None, Stat]

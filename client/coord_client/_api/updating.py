@@ -21,11 +21,11 @@ from coord.model.errors import (
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
-from coord_client.arguments import checked_data
-from coord_client.subtree import Tree
-from coord_client.telemetry import handling
-from coord_client.transaction import Transaction
-from coord_client.values import Node
+from coord_client._api.arguments import checked_data
+from coord_client._api.subtree import Tree
+from coord_client._api.telemetry import handling
+from coord_client._api.transaction import Transaction
+from coord_client._session.values import Node
 
 Modify = Callable[[bytes], bytes | Awaitable[bytes]]
 

@@ -15,14 +15,16 @@ from weakref import WeakKeyDictionary
 
 from coord.model.errors import ConnectionLostError, CoordError, MisuseError
 from coord.model.requests import Guard
+from coord_client._api.arguments import check_function
+from coord_client._api.client import Client
 from coord_client._blocking.callbacks import CLOSE_WAIT_S
 from coord_client._blocking.cancellation import Call, Cancellable
 from coord_client._blocking.loop_thread import Background
 from coord_client._holds.work import calling_thread
 from coord_client._runtime.log import repr_like
-from coord_client.arguments import check_function
-from coord_client.client import Client
-from coord_client.operations import OperationCancelledError
+from coord_client._runtime.statements import BLOCKING_ONLY
+from coord_client._session.operations import OperationCancelledError
+from coord_client._session.session import ConnectionState
 from coord_client.recipes import Group, GroupView, Hold, LeaderElection, Lock, Membership
 from coord_client.recipes.election import Candidacy, noting_failure
 from coord_client.recipes.hold import Held
@@ -34,8 +36,6 @@ from coord_client.recipes.mistakes import (
     call_work,
     taken,
 )
-from coord_client.session import ConnectionState
-from coord_client.statements import BLOCKING_ONLY
 
 S = TypeVar("S")
 T = TypeVar("T")

@@ -23,8 +23,8 @@ from coord_client._blocking.callbacks import BACKLOG_MAX, SLOW_S
 from coord_client._blocking.loop_thread import Background, Worker
 from coord_client._holds.cache_waits import is_decoder
 from coord_client._runtime.log import log
+from coord_client._runtime.statements import enterable
 from coord_client.caches import CachedNode, CacheUpdate, ConfigValues, DecodeError, LiveConfig
-from coord_client.statements import enterable
 
 T = TypeVar("T")
 

@@ -25,7 +25,7 @@ from enum import Enum
 from typing import Final
 
 from coord.model.limits import SESSION_TIMEOUT_MS
-from coord_client.operations import NEVER_MS
+from coord_client._session.operations import NEVER_MS
 
 PROBE_MS: Final = 300
 """The default time to wait for a silent server before sending a probe. It is shorter than the

@@ -33,7 +33,7 @@ from coord.model.errors import (
 )
 from coord.model.znode import Stat
 from coord.protocol.native.client import Reply
-from coord_client.earlier import Search, State
+from coord_client._session.earlier import Search, State
 
 T = TypeVar("T")
 Asking = Generator[rq.Admin, Reply, T]

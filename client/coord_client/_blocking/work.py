@@ -11,12 +11,22 @@ from typing import Final
 
 from coord.model.errors import CoordError
 from coord.model.work_queues import DeadLetter
+from coord_client._api.arguments import check_function
+from coord_client._api.client import Client
+from coord_client._api.transaction import Operations
 from coord_client._blocking.cancellation import Cancellable
 from coord_client._blocking.loop_thread import Background, on_new_thread
+from coord_client._blocking.recipes import (
+    SyncHold,
+    cancelled_if_closed,
+    for_this_thread,
+    until_stopped,
+)
+from coord_client._blocking.work_threads import WorkThreads, serve
 from coord_client._holds.work import finish
 from coord_client._runtime.log import log, repr_like
-from coord_client.arguments import check_function
-from coord_client.client import Client
+from coord_client._runtime.statements import BLOCKING_ONLY
+from coord_client._session.session import ConnectionState
 from coord_client.recipes import Barrier, DoubleBarrier
 from coord_client.recipes.batches import checked_batch
 from coord_client.recipes.counter import Counter
@@ -27,11 +37,6 @@ from coord_client.recipes.partitioner import Partition, Partitioner, checked_nam
 from coord_client.recipes.queue_workers import QueueWorkers
 from coord_client.recipes.sequence import first_of
 from coord_client.recipes.work_queue import PRIORITY, WorkQueue
-from coord_client.session import ConnectionState
-from coord_client.statements import BLOCKING_ONLY
-from coord_client.sync_recipes import SyncHold, cancelled_if_closed, for_this_thread, until_stopped
-from coord_client.sync_threads import WorkThreads, serve
-from coord_client.transaction import Operations
 
 
 class SyncBarrier(Cancellable):

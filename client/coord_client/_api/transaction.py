@@ -23,11 +23,11 @@ from coord.model.requests import (
 )
 from coord.model.znode import CreateMode, Stat
 from coord.protocol.native.client import Reply
+from coord_client._api.arguments import checked_data, checked_path, ttl_ms_of
+from coord_client._api.puts import Put, PutWithParents
 from coord_client._runtime.log import log
-from coord_client.arguments import checked_data, checked_path, ttl_ms_of
-from coord_client.puts import Put, PutWithParents
-from coord_client.statements import ASYNC_ONLY
-from coord_client.values import Created
+from coord_client._runtime.statements import ASYNC_ONLY
+from coord_client._session.values import Created
 
 Result = Created | Stat | None
 """An operation's result: ``Created`` (create), ``Stat`` (set, put, set_acl) or None (others)."""

@@ -24,10 +24,10 @@ from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.protocol.native.client import Reply
 from coord.protocol.native.pages import names_in_pages
-from coord_client.retry import backoff_ms
-from coord_client.telemetry import handling
-from coord_client.values import Created, ListedNode, Node
-from coord_client.watches import RECURSIVE, Subscription
+from coord_client._api.telemetry import handling
+from coord_client._api.watches import RECURSIVE, Subscription
+from coord_client._network.retry import backoff_ms
+from coord_client._session.values import Created, ListedNode, Node
 
 DELETES_IN_FLIGHT: Final = 128
 RACES_MAX: Final = 16

@@ -57,17 +57,24 @@ from coord.protocol.native.client import (
     encode_request,
 )
 from coord_client._network.cluster_choice import IDENTIFY, Identity
-from coord_client._network.liveness import Due, Liveness
-from coord_client.credentials import Credentials
-from coord_client.operations import NEVER_MS, Fate, Kind, Operation, Waiter, note_later_writes
-from coord_client.retry import (
+from coord_client._network.retry import (
     MAYBE_SEQUENCED,
     NOT_SEQUENCED,
     SESSION_GONE,
     TRANSIENT,
     backoff_ms,
 )
-from coord_client.settings import SessionSettings
+from coord_client._session.credentials import Credentials
+from coord_client._session.liveness import Due, Liveness
+from coord_client._session.operations import (
+    NEVER_MS,
+    Fate,
+    Kind,
+    Operation,
+    Waiter,
+    note_later_writes,
+)
+from coord_client._session.settings import SessionSettings
 
 OUTPUT_BYTES: Final = 1 << 20
 """A soft limit per ``take_output``, so that encoded requests do not pile up at a slow socket."""

@@ -12,9 +12,11 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
 from coord.model.errors import ConnectionLostError, MisuseError
+from coord_client._api.client import Client
 from coord_client._blocking.callbacks import CLOSE_WAIT_S, Overflow, time_left_s
 from coord_client._blocking.loop_thread import Background
 from coord_client._runtime.log import repr_like
+from coord_client._runtime.statements import BLOCKING_ONLY
 from coord_client.caches import (
     Cache,
     CachedNode,
@@ -27,8 +29,6 @@ from coord_client.caches import (
 )
 from coord_client.caches.config import Source
 from coord_client.caches.contents import CacheChange, merge
-from coord_client.client import Client
-from coord_client.statements import BLOCKING_ONLY
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from coord.model.requests import Guard
+from coord_client._api.client import Client
 from coord_client._blocking.loop_thread import Background
+from coord_client._blocking.recipes import SyncBaseLock, SyncHeld, SyncHold
 from coord_client._runtime.log import repr_like
-from coord_client.client import Client
 from coord_client.recipes import MultiHold, ReadWriteLock
 from coord_client.recipes.mistakes import NEEDS_SIDE, READ_WRITE_ADVICE, Advised
-from coord_client.sync_recipes import SyncBaseLock, SyncHeld, SyncHold
 
 
 class SyncReadWriteLock(Advised):

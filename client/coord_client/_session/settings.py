@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from coord.model.limits import SESSION_TIMEOUT_MS
-from coord_client._network.liveness import PROBE_MS
+from coord_client._session.liveness import PROBE_MS
 
 
 class SessionSettings(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from coord.model.errors import MisuseError
 from coord.model.paths import check_path
-from coord_client.retry import backoff_ms
+from coord_client._network.retry import backoff_ms
 
 T = TypeVar("T")
 

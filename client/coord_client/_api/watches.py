@@ -30,13 +30,13 @@ from coord.model.events import Change, ChangeKind
 from coord.model.requests import ListWatch, Request, Unwatch, Watch
 from coord.model.znode import Stat
 from coord.protocol.native.client import CancelledPush, Incoming, Reply, StreamPush
+from coord_client._api.arguments import wait_limit_s
 from coord_client._runtime.forks import check_not_forked, fork_count
 from coord_client._runtime.log import repr_of
 from coord_client._runtime.loops import check_loop, running_loop
-from coord_client.arguments import wait_limit_s
-from coord_client.operations import NEVER_MS, Kind, Operation
-from coord_client.statements import ASYNC_ONLY, time_limit
-from coord_client.values import ListedNode, WatchBatch, WatchChange
+from coord_client._runtime.statements import ASYNC_ONLY, time_limit
+from coord_client._session.operations import NEVER_MS, Kind, Operation
+from coord_client._session.values import ListedNode, WatchBatch, WatchChange
 
 BUFFER_CHANGES_MAX: Final = 10_000
 BUFFER_BYTES_MAX: Final = 16 << 20

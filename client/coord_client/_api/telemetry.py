@@ -25,9 +25,9 @@ from typing import Any, Final, TypeVar
 from coord import __version__
 from coord.model import errors
 from coord.model.requests import Exists, Multi, Request
+from coord_client._network.hosts import Host
 from coord_client._runtime.log import log
 from coord_client._runtime.threads import in_application
-from coord_client.hosts import Host
 
 T = TypeVar("T")
 Attributes = dict[str, str | int]

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from coord_client._api.arguments import check_function
+from coord_client._api.client import Client
 from coord_client._blocking.cancellation import Cancellable
 from coord_client._blocking.loop_thread import Background
+from coord_client._blocking.recipes import SyncHold
+from coord_client._blocking.work_threads import WorkThreads, serve
 from coord_client._runtime.log import repr_like
-from coord_client.arguments import check_function
-from coord_client.client import Client
 from coord_client.recipes import RunRecord, ScheduledRun, Scheduler
-from coord_client.sync_recipes import SyncHold
-from coord_client.sync_threads import WorkThreads, serve
 
 _THREAD_NAME: Final = "coord-scheduled-run"
 

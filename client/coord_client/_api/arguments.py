@@ -12,7 +12,7 @@ from coord.model.errors import BadArgumentsError, MisuseError, TooLargeError
 from coord.model.limits import DATA_BYTES_MAX, TTL_MS_MAX
 from coord.model.paths import check_path
 from coord.model.znode import CreateMode
-from coord_client.operations import NEVER_MS
+from coord_client._session.operations import NEVER_MS
 
 T = TypeVar("T")
 

@@ -18,12 +18,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from coord.model.errors import MisuseError
-from coord_client._holds.work import signal_check
-from coord_client._runtime.log import log
-from coord_client._runtime.loops import running_loop
-from coord_client._runtime.private import private
-from coord_client._runtime.threads import green_library
-from coord_client.processes import (
+from coord_client._holds.processes import (
     before_joining_threads,
     begin_exit,
     close_all,
@@ -32,6 +27,11 @@ from coord_client.processes import (
     is_signalled,
     other_threads,
 )
+from coord_client._holds.work import signal_check
+from coord_client._runtime.log import log
+from coord_client._runtime.loops import running_loop
+from coord_client._runtime.private import private
+from coord_client._runtime.threads import green_library
 
 T = TypeVar("T")
 

@@ -29,10 +29,43 @@ from coord.model.requests import KERBEROS
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord.protocol.native.client import Reply
+from coord_client._api.admin import Admin
+from coord_client._api.arguments import (
+    check_function,
+    checked_acl,
+    checked_data,
+    checked_path,
+    milliseconds,
+    ttl_ms_of,
+    wait_limit_s,
+)
+from coord_client._api.puts import Put, commit_with_puts
+from coord_client._api.subtree import (
+    RACES_MAX,
+    RecursiveDelete,
+    all_names,
+    create_above,
+    list_in_pages,
+    set_or_create,
+)
+from coord_client._api.telemetry import Telemetry, find_telemetry, handling
+from coord_client._api.transaction import Transaction, checked_mode
+from coord_client._api.updating import Modify, compare_and_set
+from coord_client._api.watches import (
+    PERSISTENT,
+    RECURSIVE,
+    ChangeFeed,
+    Subscription,
+    WatchStream,
+    WatchTable,
+    closed_error,
+)
 from coord_client._holds.cache_waits import Copies
 from coord_client._holds.guards import GuardedWrites
 from coord_client._holds.work import STOP_TIMEOUT_S, WorkTable
 from coord_client._network.auth_source import AuthSource
+from coord_client._network.hosts import Rotation, join_hosts, parse_connect_string, shuffled
+from coord_client._network.retry import backoff_ms
 from coord_client._runtime.forks import check_not_forked, fork_count
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.loops import (
@@ -42,48 +75,25 @@ from coord_client._runtime.loops import (
     is_frozen,
     running_loop,
 )
+from coord_client._runtime.statements import ASYNC_ONLY, enterable
 from coord_client._runtime.threads import mark_retrieved
-from coord_client.admin import Admin
-from coord_client.arguments import (
-    check_function,
-    checked_acl,
-    checked_data,
-    checked_path,
-    milliseconds,
-    ttl_ms_of,
-    wait_limit_s,
+from coord_client._session.connection import (
+    Connector,
+    Dial,
+    TcpDialer,
+    boot_clock_ms,
+    random_spread,
 )
-from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
-from coord_client.credentials import RotatingCredentials, checked_credential, checked_credentials
-from coord_client.earlier import get_earlier
-from coord_client.hosts import Rotation, join_hosts, parse_connect_string, shuffled
-from coord_client.operations import NEVER_MS, Kind, Operation
-from coord_client.puts import Put, commit_with_puts
-from coord_client.retry import backoff_ms
-from coord_client.session import ConnectionState, Session
-from coord_client.settings import SessionSettings
-from coord_client.statements import ASYNC_ONLY, enterable
-from coord_client.subtree import (
-    RACES_MAX,
-    RecursiveDelete,
-    all_names,
-    create_above,
-    list_in_pages,
-    set_or_create,
+from coord_client._session.credentials import (
+    RotatingCredentials,
+    checked_credential,
+    checked_credentials,
 )
-from coord_client.telemetry import Telemetry, find_telemetry, handling
-from coord_client.transaction import Transaction, checked_mode
-from coord_client.updating import Modify, compare_and_set
-from coord_client.values import Created, Listing, Node
-from coord_client.watches import (
-    PERSISTENT,
-    RECURSIVE,
-    ChangeFeed,
-    Subscription,
-    WatchStream,
-    WatchTable,
-    closed_error,
-)
+from coord_client._session.earlier import get_earlier
+from coord_client._session.operations import NEVER_MS, Kind, Operation
+from coord_client._session.session import ConnectionState, Session
+from coord_client._session.settings import SessionSettings
+from coord_client._session.values import Created, Listing, Node
 
 T = TypeVar("T")
 
