@@ -14,10 +14,12 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from importlib.metadata import version
 from types import SimpleNamespace
 
 import anyio
 import pytest
+from packaging.version import Version
 
 from coord.model import requests as rq
 from coord_client import (
@@ -104,6 +106,8 @@ SERVICES = RUNNERS | {
 }
 
 
+ANYIO_WAITS = Version(version("anyio")) >= Version("4.17")
+"""Whether a cancelled task waits for its thread."""
 ABANDONING_ANYIO = partial(anyio.to_thread.run_sync, abandon_on_cancel=True)
 
 
@@ -140,7 +144,6 @@ class Loop:
 async def test_cancelled_recipe_tells_its_thread_before_it_waits_for_its_task(
     cluster, caplog, recipe, inner, call
 ):
-    """The task and its thread used to wait for each other, so the service never shut down."""
     cluster.set_wall_clock(time.time)
 
     async def work(hold):
@@ -415,8 +418,10 @@ async def test_lock_is_kept_until_its_call_in_anyios_thread_pool_ends(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["cancel", "timeout"])
-async def test_a_block_that_the_program_cancels_stops_its_thread_in_anyios_pool(cluster, ending):
-    """With AnyIO 4.17, the task and a thread that loops on ``is_held`` waited for each other."""
+async def test_a_block_that_the_program_cancels_stops_its_thread_in_anyios_pool(
+    cluster, caplog, ending
+):
+    """From AnyIO 4.17 the task waits for the thread, so the stop is final and is logged."""
     checks, limit, is_over, after = [], asyncio.timeout(None), threading.Event(), []
 
     def work(hold):
@@ -443,7 +448,8 @@ async def test_a_block_that_the_program_cancels_stops_its_thread_in_anyios_pool(
             await (await Lock(client, "/r").acquire(timeout_s=60)).release()
         finally:
             is_over.set()
-    assert after == ([] if ending == "cancel" else [True])
+    assert after == ([] if ending == "cancel" else [not ANYIO_WAITS])
+    assert caplog.text.count("has stayed cancelled") == ANYIO_WAITS
 
 
 @pytest.mark.slow
@@ -451,7 +457,7 @@ async def test_a_block_that_the_program_cancels_stops_its_thread_in_anyios_pool(
 async def test_thread_in_anyios_pool_sees_a_cancellation_that_precedes_its_first_check(
     cluster, step, runner
 ):
-    """With AnyIO 4.17, a service that was stopped during its work's set-up never shut down."""
+    """The second counts from the cancellation, so a thread with long steps begins no other."""
     seen = []
 
     def work(hold):
@@ -462,7 +468,8 @@ async def test_thread_in_anyios_pool_sees_a_cancellation_that_precedes_its_first
         task = asyncio.create_task(runner(client, partial(anyio.to_thread.run_sync, work)))
         await until(step.began.is_set)
         task.cancel()
-        await asyncio.wait([task], timeout=0.1)  # Before AnyIO 4.17, the block ends here.
+        for _ in range(25):  # Short waits let the client's timer run, also on a busy machine.
+            await asyncio.wait([task], timeout=0.1)
         step.may_end.set()
         await until(lambda: seen and task.cancelled())
     assert seen == [False]
@@ -470,7 +477,6 @@ async def test_thread_in_anyios_pool_sees_a_cancellation_that_precedes_its_first
 
 @pytest.mark.slow
 async def test_a_timeout_in_a_block_does_not_stop_an_unrelated_thread_in_anyios_pool(cluster, step):
-    """With AnyIO 4.17, another request saw False while the block waited for its own thread."""
     limit = asyncio.timeout(None)
 
     async def work(hold):
@@ -498,14 +504,35 @@ async def in_task_group(call):
         tasks.create_task(call)
 
 
+async def in_anyios_task_group(call):
+    """Await ``call`` in a task that AnyIO shields while its thread runs."""
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(lambda: call)
+
+
+async def in_generator(call):
+    """Await ``call`` in an async generator."""
+
+    async def results():
+        yield await call
+
+    async for _ in results():
+        pass
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "through",
-    [asyncio.gather, partial(asyncio.wait_for, timeout=HANG_AFTER_S), in_task_group],
-    ids=["gather", "wait_for", "TaskGroup"],
+    [
+        asyncio.gather,
+        partial(asyncio.wait_for, timeout=HANG_AFTER_S),
+        in_task_group,
+        in_anyios_task_group,
+        in_generator,
+    ],
+    ids=["gather", "wait_for", "TaskGroup", "AnyIO", "generator"],
 )
 async def test_cancelled_block_stops_a_thread_that_its_subtask_awaits(cluster, step, through):
-    """With AnyIO 4.17, the service never shut down, and kept its lock."""
     has_stopped = threading.Event()
 
     def work(hold):
@@ -522,8 +549,7 @@ async def test_cancelled_block_stops_a_thread_that_its_subtask_awaits(cluster, s
 
 
 @pytest.mark.slow
-async def test_a_timeout_in_a_block_does_not_stop_the_thread_of_its_subtask(cluster, step):
-    """With AnyIO 4.17, a background loop ended silently when another call timed out."""
+async def test_a_brief_timeout_in_a_block_does_not_stop_the_thread_of_its_subtask(cluster, step):
     limit, seen = asyncio.timeout(None), []
 
     def background(hold):
@@ -564,21 +590,11 @@ async def test_cancelled_task_with_many_locks_stops_the_thread_that_checks_the_f
         await until(lambda: step.may_end.is_set() and task.cancelled())
 
 
-async def test_a_task_factory_without_options_still_works_under_a_hold(cluster):
-    """Tracing libraries install such factories, and the client wraps ``create_task``."""
-    loop, made = asyncio.get_running_loop(), []
-
-    def factory(loop, coroutine):
-        made.append(task := asyncio.Task(coroutine, loop=loop))
-        return task
-
+async def test_a_hold_leaves_the_creation_and_cancellation_of_tasks_alone(cluster):
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    before = loop.create_task, task.cancel
     async with real_time_client(cluster) as client, Lock(client, "/r"):
-        loop.set_task_factory(factory)
-        try:
-            task = loop.create_task(asyncio.sleep(0, "done"))
-        finally:
-            loop.set_task_factory(None)
-        assert (await task, made) == ("done", [task])
+        assert (loop.create_task, task.cancel) == before
 
 
 @pytest.mark.slow

@@ -1083,6 +1083,13 @@ class Client:
         """Sleep before a retry, with exponential backoff and jitter."""
         await asyncio.sleep(backoff_ms(attempt, self._spread()) / 1_000)
 
+    def is_closing(self) -> bool:
+        """Whether the client is closing or closed.
+
+        :meta private:
+        """
+        return self.work.is_closing or self.state is ConnectionState.CLOSED
+
     async def yield_if_closing(self) -> bool:
         """If the client is closing or closed, yield to the event loop and return True.
 
@@ -1091,7 +1098,7 @@ class Client:
 
         :meta private:
         """
-        if is_closing := self.work.is_closing or self.state is ConnectionState.CLOSED:
+        if is_closing := self.is_closing():
             await asyncio.sleep(0)
         return is_closing
 
@@ -1263,6 +1270,13 @@ class Client:
 
     def _pushed(self, push: Any) -> None:
         self._watches.on_push(push)
+
+    def on_tick(self) -> None:
+        """Do the periodic work of all holds.
+
+        :meta private:
+        """
+        self.work.note_cancellations()
 
     def on_attached(self) -> None:
         """Renew the watches on a new connection."""

@@ -41,8 +41,10 @@ import functools
 import itertools
 import math
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -54,6 +56,7 @@ from coord_client._holds.executors import (
     abandoned_workers,
     awaited_workers,
     busy_threads,
+    is_anyio,
     is_main_thread_ending,
     live_threads,
     observe_calls,
@@ -142,11 +145,6 @@ def _current_owner() -> Owner:
     return calling_thread.get() or asyncio.current_task()
 
 
-def enclosing_owners() -> Iterator[Owner]:
-    """The owners of the unfinished work that the caller is part of."""
-    return (it.owner for it in _enclosing.get() if it.owner is not None)
-
-
 def _call_observers() -> list[Callable[[ExecutorCall], None]] | None:
     """Return the listeners for this task's executor calls, or None to leave them untracked.
 
@@ -156,6 +154,21 @@ def _call_observers() -> list[Callable[[ExecutorCall], None]] | None:
     observers: list[Callable[[ExecutorCall], None]]
     observers = [it.add_call for it in _enclosing.get() if it.owner is not None and not it.is_left]
     return observers if observers or signal_check.get(None) is not None else None
+
+
+@dataclass
+class Drain:
+    """The time for which a stopping recipe lets a job or run go on."""
+
+    around: set[Work]
+    """The work inside which the recipe was started."""
+    has_begun: bool = False
+    has_stopped_part: bool = False
+    """Whether a hold inside the work has been told to stop since the drain began."""
+
+    @property
+    def is_cut_short(self) -> bool:
+        return self.has_stopped_part or any(it.is_lost and not it.is_left for it in self.around)
 
 
 class Work:
@@ -191,6 +204,10 @@ class Work:
         """The supervised work inside which this work began."""
         self.is_cancelled_by_recipe = False
         """Whether the recipe has cancelled the task that runs this supervised work."""
+        self.has_seen_stop = False
+        """Whether a request to stop has reached the work, which may therefore have ended early."""
+        self.drain: Drain | None = None
+        """Set if a shutdown leaves it to the recipe when to tell the work to stop."""
         self.slow_at = math.inf
         """When to report that the work is slow to stop."""
         self.is_overdue = False
@@ -217,6 +234,8 @@ class Work:
         self.cancellations = 0
         """The owner task's ``cancelling()`` count when the work began. The task may have ignored
         those cancellations, so ``is_cancelled`` counts only later ones while the task runs."""
+        self.cancelled_at = math.inf
+        """Since when each check has found the owner cancelled, by ``time.monotonic``."""
         self.calls: set[ExecutorCall] = set()
         self.release: asyncio.Task[None] | None = None
         self.pending_cancel: asyncio.TimerHandle | None = None
@@ -229,12 +248,39 @@ class Work:
         return None if isinstance(self.owner, asyncio.Task) else self.owner
 
     @property
+    def is_draining(self) -> bool:
+        return self.drain is not None and self.drain.has_begun
+
+    @property
     def is_cancelled(self) -> bool:
         """Whether the owner task was cancelled. A cancellation that ``asyncio.timeout`` has undone
         does not count."""
         if not isinstance(task := self.owner, asyncio.Task):
             return False
-        return task.cancelled() or task.cancelling() > self.cancellations
+        is_drained = self.is_draining and not self.is_held  # A drain puts the cancellation off.
+        return is_drained or task.cancelled() or task.cancelling() > self.cancellations
+
+    def note_cancellation(self) -> None:
+        self.cancelled_at = (
+            min(self.cancelled_at, time.monotonic()) if self.is_cancelled else math.inf
+        )
+
+    def is_awaited_in_vain(self) -> bool:
+        """Whether the caller does this work in AnyIO's pool, and the owner has stayed cancelled
+        for ``_NOTICE_S``. From AnyIO 4.17, a cancelled task waits for such a thread."""
+        owners = (it.owner for it in _enclosing.get())
+        if not (is_anyio(threading.current_thread()) and self.owner in owners):
+            return False
+        self.note_cancellation()
+        return time.monotonic() >= self.cancelled_at + _NOTICE_S
+
+    def note_stop_seen(self) -> None:
+        """Record that the caller has learnt of the request to stop this work. A job or run in which
+        that happens may end early too, unless it has made the request itself."""
+        self.has_seen_stop = True
+        for it in (*self.supervisors, *_enclosing.get()):
+            if it.drain and (it.drain.has_begun or (self.owner and self in it.drain.around)):
+                it.has_seen_stop = True
 
     @property
     def has_own_calls(self) -> bool:
@@ -437,9 +483,6 @@ class WorkTable:
 
     def adopt(self, work: Work, hold: Stoppable) -> None:
         work.owner = owner = _current_owner()
-        if self.is_stopping and owner is not self._stopper:
-            # The older holds were told to stop, but the owner might check only this new hold.
-            hold.tell_to_stop()
         work.is_inside = _client_block.get() >= self._block
         work.cancellations = owner.cancelling() if isinstance(owner, asyncio.Task) else 0
         work.older = set(live_threads() if work.is_block or work.thread is None else ())
@@ -451,6 +494,9 @@ class WorkTable:
             it for it in _enclosing.get() if it.is_supervised and it is not work
         )
         self._holds[work] = hold
+        if self.is_stopping and owner is not self._stopper:
+            # The older holds were told to stop, but the owner might check only this new hold.
+            self._ask_to_stop(work, hold)
         self._signal_check = signal_check.get(self._signal_check)
         if calling_thread.get() is None:
             observe_calls(_call_observers)
@@ -458,6 +504,12 @@ class WorkTable:
             old, recent = enclosing[:-_INHERITED_MAX], enclosing[-_INHERITED_MAX:]
             kept = (*(each for each in old if each.is_block), *recent, work)
             _enclosing.set(tuple(each for each in kept if each.owner is not None))
+
+    def around_caller(self) -> set[Work]:
+        """The work that the calling task or thread is part of."""
+        thread = calling_thread.get()
+        own = (it for it in self._holds if thread and it.owner is thread and not it.is_supervised)
+        return {it for it in (*_enclosing.get(), *own) if it.owner is not None}
 
     @contextlib.contextmanager
     def service(self, cancel: Callable[[], None]) -> Iterator[None]:
@@ -477,15 +529,29 @@ class WorkTable:
         return self.is_signalled or self._signal_check()
 
     def is_cancelled_to_stop(self, work: Work) -> bool:
-        """Whether a signal or an enclosing recipe has cancelled the owner. Any thread may ask.
+        """Whether the owner's cancellation is a request to stop. Any thread may ask.
 
-        Other cancellations do not count, because they may come from a timeout inside the block.
+        It is if a signal or an enclosing recipe has caused it. Any other may come from a timeout
+        inside the block, and counts only if the block cannot end otherwise.
         """
-        return work.is_cancelled and (
-            self.has_signal()
-            or is_ended_by_ctrl_c()
-            or any(it.is_cancelled_by_recipe and it.owner is not None for it in work.supervisors)
-        )
+        if not work.is_cancelled:
+            work.cancelled_at = math.inf
+            return False
+        by_recipe = (it.is_cancelled_by_recipe and it.owner is not None for it in work.supervisors)
+        if self.has_signal() or is_ended_by_ctrl_c() or any(by_recipe):
+            return True
+        if not work.is_awaited_in_vain():
+            return False
+        work.has_seen_stop = True  # Before the warning, because a log handler may ask too.
+        text = "stopping the work for %s, because its task has stayed cancelled for %g s"
+        log.warning(text + " while a thread of AnyIO works for it", work.subject, _NOTICE_S)
+        return True
+
+    def note_cancellations(self) -> None:
+        """Time the owners' cancellations, for threads that read ``is_held`` only now and then."""
+        for work in self._holds:
+            if not work.is_supervised:
+                work.note_cancellation()
 
     def expect_end(self, work: Work) -> None:
         if work.owner is not None:
@@ -656,8 +722,15 @@ class WorkTable:
         if is_news:
             for cancel in self._services.copy():
                 cancel()
-            for hold in list(self._holds.values()):
-                hold.tell_to_stop()
+            # Work precedes the holds inside it, so its drain begins before they are told to stop.
+            for work, hold in list(self._holds.items()):
+                self._ask_to_stop(work, hold)
+
+    def _ask_to_stop(self, work: Work, hold: Stoppable) -> None:
+        if work.drain is not None:
+            work.drain.has_begun = True
+        else:
+            hold.tell_to_stop()
 
     def begin_close(self, stopper: Owner, error: BaseException | None, *, is_exit: bool) -> None:
         """Tell all work to stop, as the first step of closing the client."""
@@ -705,13 +778,15 @@ class WorkTable:
 
     def _check_closing(self) -> None:
         waited_s = _now() - self._closing_since
-        is_noticed = self._is_interrupted or waited_s >= min(_NOTICE_S, self.stop_timeout_s / 2)
+        is_late = waited_s >= min(_NOTICE_S, self.stop_timeout_s / 2)
         for work in self._counted():
             is_stopping = work.is_left or work.is_cancelled
+            # A recipe is about to cancel its work, and a second cancellation would end the cleanup.
+            is_noticed = is_late or (self._is_interrupted and not work.supervisors)
             if not self.is_at_work(work):
                 self.leave(work, None, is_ordinary=False)
             elif work.is_supervised:
-                if work.is_held:  # Do not time out while a scheduler finishes its jobs.
+                if work.is_held:  # Do not time out during a drain.
                     self._closing_since, waited_s = _now(), 0
             elif isinstance(work.owner, asyncio.Task) and is_noticed and not is_stopping:
                 work.owner.cancel()

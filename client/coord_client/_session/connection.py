@@ -44,6 +44,8 @@ __all__ = [
 
 TIMER_MAX_S: Final = 0.5
 """The longest sleep between checks of a deadline, because loop timers stop in system suspend."""
+_SUSPEND_S: Final = 0.05
+"""The shortest system suspend that is noticed."""
 _ROUTINE_RECONNECT_MS: Final = 3_000
 """A reconnect that takes longer counts as an outage. An election is shorter."""
 _OTHER_HOST_MS: Final = 1_000
@@ -67,6 +69,10 @@ class Observer(Protocol):
 
     def on_state_change(self, state: ConnectionState) -> None:
         """Handle a change of the session's state, or an earlier deadline for its locks."""
+        ...
+
+    def on_tick(self) -> None:
+        """Do periodic work. While holds are valid, at most TIMER_MAX_S pass between calls."""
         ...
 
     def on_attached(self) -> None:
@@ -115,6 +121,8 @@ class Connector:
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ms = NEVER_MS
+        self._suspended_s = 0.0
+        """How far the client's clock, which counts system suspend, is ahead of the loop's."""
         self._flush_is_due = False
         self._state = session.state
         self._attaches = self._epoch = 0
@@ -488,6 +496,8 @@ class Connector:
         wake_ms = self._session.wake_at_ms
         if self._outage is not None and self._task is not None and not self._session.is_closing:
             wake_ms = min(wake_ms, self._outage.warn_at_ms)
+            if self._session.hold_until_ms > self._clock_ms():
+                wake_ms = min(wake_ms, self._session.hold_until_ms)
         if self._timer is not None:
             if wake_ms >= self._timer_ms:
                 return
@@ -503,6 +513,11 @@ class Connector:
         now_ms = self._clock_ms()
         self._check_blocked(now_ms)
         self._timer = None
+        suspended_s = now_ms / 1_000 - asyncio.get_running_loop().time()
+        if abs(suspended_s - self._suspended_s) > _SUSPEND_S:
+            self._suspended_s = suspended_s
+            self._observer.on_state_change(self._state)  # The holds' timers stood still.
+        self._observer.on_tick()
         self._check_outage(now_ms)
         self._session.tick(now_ms)
         self._after_input()

@@ -29,11 +29,10 @@ from coord_client._network.retry import (
 )
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.statements import enterable
-from coord_client._session.session import ConnectionState
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import Holder, Lock
 from coord_client.recipes.sequence import claim, is_foreign_contender, wait_foreign_contenders_gone
-from coord_client.recipes.supervision import supervise
+from coord_client.recipes.supervision import logging_stop_errors, supervise
 
 _AT_ONCE_MS: Final = 100
 
@@ -119,7 +118,7 @@ class LeaderElection(Lock):
         async with self._client.work.recipe() as track:
             while True:
                 async with self as leadership:
-                    leadership.enter_block(is_supervised=True)
+                    leadership.work.is_supervised = True
                     track(leadership.work)
                     await _lead(work, leadership)
                     if leadership.is_held:
@@ -143,7 +142,8 @@ class LeaderElection(Lock):
         async with self._client.work.recipe() as track:
             while (leadership := await candidacy.next_term()) is not None:
                 track(leadership.work)
-                async with leadership.supervised():
+                leadership.work.is_supervised = True
+                async with leadership:
                     with candidacy.term(leadership):
                         try:
                             await _lead(work, leadership)
@@ -176,7 +176,7 @@ class LeaderElection(Lock):
 
 async def _lead(work: Callable[[Hold], Awaitable[object]], leadership: Hold) -> None:
     with noting_failure(leadership):
-        await supervise(work, leadership, "the leader's work")
+        await supervise(work, leadership, logging_stop_errors("the leader's work"))
 
 
 @contextlib.contextmanager
@@ -209,18 +209,18 @@ class Candidacy:
         If a rejected credential closed the client, raise that error instead.
         """
         is_reported = False
-        if self._pause_s and not self._is_closed():
+        if self._pause_s and not self._client.is_closing():
             # Sleep in a task of the client, so that closing the client ends the pause.
             pause = self._client.spawn(asyncio.sleep(self._pause_s), "coord-election-pause")
             await asyncio.wait([pause])
-        while not self._is_closed():
+        while not self._client.is_closing():
             if self._attempts:
                 await self._client.back_off(self._attempts)
             self._attempts += 1
             try:
                 leadership = await self._campaign()
             except CoordError as error:
-                if self._is_closed():
+                if self._client.is_closing():
                     break
                 if not isinstance(error, TEMPORARY_ERRORS):
                     raise
@@ -288,11 +288,7 @@ class Candidacy:
         self._pause_s = failed_term_pause_ms(self._failures, self._client.spread()) / 1_000
         is_ours = isinstance(error, CoordError)
         # CoordErrors are expected during a close or after a loss of leadership.
-        if not (is_ours and (self._is_closed() or leadership.is_lost)):
+        if not (is_ours and (self._client.is_closing() or leadership.is_lost)):
             text = "%r: the leader's work failed, campaigning again in %.1f s: %s"
             reason = str(error) or type(error).__name__
             log.error(text, self._election, self._pause_s, reason, exc_info=not is_ours and error)
-
-    def _is_closed(self) -> bool:
-        client = self._client
-        return client.work.is_closing or client.state is ConnectionState.CLOSED

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import AsyncIterator, Sequence
+from enum import IntEnum, auto
 from functools import partial
 from types import TracebackType
 from typing import Final
@@ -58,6 +59,18 @@ async def enqueue(
     return await add_items(queue.steps(), values, priority, due_ms, queue.on_server(before), commit)
 
 
+class _Ending(IntEnum):
+    """How a job has ended. If several apply, the last one decides."""
+
+    RELEASED = auto()
+    FAILED = auto()
+    INTERRUPTED = auto()
+    """The work was stopped for a reason that is not the item's, so the attempt does not count."""
+    EXITED = auto()
+    """The handler has ended its process, which counts although a shutdown follows."""
+    REMOVED = auto()
+
+
 class Job(Hold):
     """A hold on one item. If it is released or lost before :meth:`ack`, the item stays queued.
 
@@ -90,7 +103,7 @@ class Job(Hold):
 
         :meta private:
         """
-        self._is_removed = self._has_failed = self._is_interrupted = self._has_exited = False
+        self._ending = _Ending.RELEASED
         self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
         self.attempt: Final = self._delivery.attempt
         """The number of this attempt, from 1. :class:`Job` says which attempts are not counted."""
@@ -165,7 +178,7 @@ class Job(Hold):
             self.log_as("")
             async with self._queue.timeout(f"{verb} a job of", timeout_s, definite=False):
                 yield self.guard(), rq.Delete(self._item.path, -1), rq.Delete(self.path, -1)
-            self._is_removed = True
+            self._note(_Ending.REMOVED)
             # The item is gone, so the release need not wait for work that outlasts the block.
             self.work.let_go()
         except SessionExpiredError as error:
@@ -174,10 +187,10 @@ class Job(Hold):
             raise
         except CoordError:
             # Count this as a failure. Otherwise a recurring error would be retried without backoff.
-            self._has_failed = True
+            self._note(_Ending.FAILED)
             raise
         except asyncio.CancelledError:
-            self._is_interrupted = True  # A request that has not been sent is withdrawn.
+            self._note(_Ending.INTERRUPTED)  # A request that has not been sent is withdrawn.
             raise
         finally:
             self._end()
@@ -187,7 +200,8 @@ class Job(Hold):
         """Release the job. The item keeps its position; see :meth:`Hold.release`."""
         check_loop(self._loop)
         self.is_settled = True
-        self._is_interrupted |= self._has_reported_revocation and not self._has_failed
+        if self.work.has_seen_stop and self._ending is _Ending.RELEASED:
+            self._note(_Ending.INTERRUPTED)
         await super().release(timeout_s)
 
     async def give_up(self, *, is_shutdown: bool) -> None:
@@ -204,24 +218,28 @@ class Job(Hold):
 
         :meta private:
         """
-        self._has_exited = not (is_shutdown(error) or self.is_revoked)
+        if not (is_shutdown(error) or self.is_revoked):
+            self._note(_Ending.EXITED)
+
+    def _note(self, ending: _Ending) -> None:
+        self._ending = max(self._ending, ending)
 
     async def _decline(self) -> None:
-        self._is_interrupted = True
+        self._note(_Ending.INTERRUPTED)
         await self.release()
 
     async def _release(self) -> None:
-        if self._is_removed:
+        if self._ending is _Ending.REMOVED:
             return
         is_same_session = self._client.session_id == self._session_id
-        if self._is_interrupted and is_same_session and not self._has_exited:
+        if self._ending is _Ending.INTERRUPTED and is_same_session:
             with contextlib.suppress(CoordError):
                 # A recipe stops its handler for a reason that is never the item's own.
                 if self.work.is_supervised:
                     await self._delivery.take_back(self._claim)
                 else:
                     await self._delivery.interrupt(self._claim)
-        elif self._has_failed and is_same_session:
+        elif self._ending is _Ending.FAILED and is_same_session:
             # Estimate the cluster's time from the claim's ctime, to save a request.
             now_ms = self._claim.stat.ctime_ms + self._client.clock_ms() - self._claimed_at_ms
             with contextlib.suppress(CoordError):
@@ -239,10 +257,13 @@ class Job(Hold):
         if kind is None:
             await self._complete()
         else:
-            self._has_failed |= issubclass(kind, Exception)
+            work = self.work
             is_exit = kind is SystemExit and self._client.work.is_stopping
-            self._is_interrupted |= self.work.is_supervised and self.is_revoked
-            self._is_interrupted |= is_exit or is_shutdown(error) or self._has_reported_revocation
+            is_stopped = work.has_seen_stop or (work.is_supervised and self.is_revoked)
+            if is_exit or is_stopped or work.is_draining or is_shutdown(error):
+                self._note(_Ending.INTERRUPTED)
+            elif issubclass(kind, Exception):
+                self._note(_Ending.FAILED)
             try:
                 await self._wait_signal()
             finally:
@@ -255,29 +276,28 @@ class Job(Hold):
         its subprocess has died, just before the program handles its own signal.
         """
         try:
-            if self._delivery.is_limited and not (self._is_interrupted or self.is_settled):
+            is_open = self._ending < _Ending.INTERRUPTED and not self.is_settled
+            if is_open and self._delivery.is_limited:
                 await asyncio.sleep(_SIGNAL_S)
         except asyncio.CancelledError:
             # Treat the cancellation as a signal only if the job runs on a thread. A job's task may
             # also be cancelled because of the job's own failure.
-            self._is_interrupted |= self.work.thread is not None
+            if self.work.thread is not None:
+                self._note(_Ending.INTERRUPTED)
             raise
         finally:
-            self._is_interrupted |= self._client.work.has_signal()
+            if self._client.work.has_signal():
+                self._note(_Ending.INTERRUPTED)
 
-    async def wait_stop(self) -> None:
-        """Wait until a recipe must stop the work. The work may go on once it has settled the job.
-
-        :meta private:
-        """
-        await super().wait_stop()
-        if self.is_settled:
-            await asyncio.Event().wait()
+    def _must_stop(self) -> bool:
+        """A handler may go on after it has settled its job."""
+        return self.is_revoked or not (self.is_valid or self.is_settled)
 
     async def _complete(self) -> None:
         if self.is_settled:
             return
-        has_stopped_early = self._has_reported_revocation
+        if has_stopped_early := self.work.has_seen_stop:
+            self.revoke()
         self.leave(None)
         if has_stopped_early:
             await release_on_exit(self._client, self.release())

@@ -37,16 +37,15 @@ from coord_client._api.listeners import Progress
 from coord_client._network.retry import STEADY_TERM_MS, TEMPORARY_ERRORS, failed_term_pause_ms
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.loops import check_loop
-from coord_client._session.session import ConnectionState
 from coord_client._session.values import Created
 from coord_client.recipes.assignment import assign, may_stay
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.group import Group, GroupView, Membership
 from coord_client.recipes.hold import Hold, release_on_exit
-from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.offers import OFFERS_OVER_S, Offers
 from coord_client.recipes.repair import pause_before_repair, warn_once
-from coord_client.recipes.sequence import first_of, wait_gone
+from coord_client.recipes.sequence import wait_gone
+from coord_client.recipes.supervision import StrayCancellationError, supervise
 
 PARTITIONS_MAX: Final = 4_096
 """The most partitions that a member may list. One member may have to own them all, and a session
@@ -256,16 +255,13 @@ class Partitioner:
             finally:
                 self._is_running = False
 
-    def _is_closed(self) -> bool:
-        return self._client.work.is_closing or self._client.state is ConnectionState.CLOSED
-
     async def _keep_taking_part(self, work: Work) -> None:
         attempt = 0
-        while not self._is_closed():
+        while not self._client.is_closing():
             try:
                 await self._take_part(work)
             except CoordError as error:
-                if self._is_closed():
+                if self._client.is_closing():
                     break
                 if not isinstance(error, TEMPORARY_ERRORS):
                     raise
@@ -317,7 +313,7 @@ class Partitioner:
         for error in errors:
             if (name := names.get(id(error))) is not None:
                 self._log_failure(name, error, " while stopping")
-            elif not (isinstance(error, CoordError) and self._is_closed()):
+            elif not (isinstance(error, CoordError) and self._client.is_closing()):
                 log.error("%r failed while stopping: %r", self, error)
 
     async def _publish(self, member: Membership, published: frozenset[str] | None) -> None:
@@ -338,7 +334,7 @@ class Partitioner:
                     # Staying in the group with an outdated list could leave partitions unowned.
                     raise cause from None
                 published, failures = None, failures + 1  # The write may have been applied.
-                if failures == 1 and not self._is_closed():
+                if failures == 1 and not self._client.is_closing():
                     log.warning("%r: publishing the new list failed, retrying: %s", self, error)
                 await self._client.back_off(failures)
 
@@ -434,7 +430,7 @@ class Partitioner:
 
     def _on_failure(self, name: str, error: Exception, pause_s: float) -> None:
         sequel = f", starting it again in {pause_s:.1f} s"
-        if _is_cancelled() or self._is_closed():
+        if _is_cancelled() or self._client.is_closing():
             sequel = " while stopping"
         # An outage of the cluster affects every member, so moving the partition would not help.
         elif offer_s := self._offers.note_failure(name, may_offer=not isinstance(error, _OUTAGE)):
@@ -443,7 +439,7 @@ class Partitioner:
 
     def _log_failure(self, name: str, error: Exception, sequel: str) -> None:
         is_ours = isinstance(error, CoordError)
-        if is_ours and self._is_closed():
+        if is_ours and self._client.is_closing():
             return
         text = "the work for the partition %s of %s failed%s: %r"
         log.error(text, name, self._dir.path, sequel, error, exc_info=not is_ours and error)
@@ -453,11 +449,12 @@ class Partitioner:
             partition.release_soon()
             return
         subject = f"the partition {partition.name} of {self._dir.path}"
+        partition.work.is_supervised = True
         try:
-            async with partition.supervised():
+            async with partition:
                 if partition.is_held:
                     partition.log_as(subject)
-                    await _work_until_lost(work, partition, restarts=self._is_forever)
+                    await self._supervise(partition, work)
         except _OUTAGE as error:
             if self._is_forever:
                 raise
@@ -466,13 +463,36 @@ class Partitioner:
                 raise asyncio.CancelledError from error
             log.warning("the work for %s failed, starting it again: %s", subject, error)
 
+    async def _supervise(self, partition: Partition, work: Work) -> None:
+        def absorbs(error: BaseException, _: bool) -> bool:
+            """Ignore a CoordError after a loss or in a shutdown. It is usually a fenced write."""
+            table = self._client.work
+            is_shutdown = table.is_stopping or table.is_cancelled_to_stop(partition.work)
+            return isinstance(error, CoordError) and (is_shutdown or not partition.is_valid)
+
+        try:
+            await supervise(work, partition, absorbs)
+        except StrayCancellationError:
+            if self._is_forever:
+                raise
+        except CoordError as error:
+            if partition.work.is_cancelled_by_recipe:
+                raise
+            try:
+                await partition.wait_lost(timeout_s=_NOTICE_S)
+            finally:
+                if partition.is_held:
+                    raise error
+        if not self._is_forever:
+            await partition.wait_stop()
+
     async def _acquire(self, name: str) -> Partition:
         refusals = 0
         while True:
             try:
                 return await self._dir.run(lambda: self._create_owner(name))
             except TEMPORARY_ERRORS as error:
-                if self._is_closed() or not self._is_forever:
+                if self._client.is_closing() or not self._is_forever:
                     raise
                 refusals += 1
                 if refusals == 1:
@@ -492,32 +512,3 @@ class Partitioner:
 
 def _is_cancelled() -> bool:
     return (task := asyncio.current_task()) is not None and task.cancelling() > 0
-
-
-async def _work_until_lost(work: Work, partition: Partition, *, restarts: bool) -> None:
-    """Run ``work``, and cancel it if the partition is lost. Wait for the work to finish even if
-    the caller is cancelled."""
-    task = asyncio.create_task(await_work(work, partition))
-    try:
-        await first_of(asyncio.wait([task]), partition.wait_lost())
-        if restarts and task.cancelled():
-            raise MisuseError("work raised CancelledError, but the partitioner did not cancel it")
-        if not restarts and task.done() and (task.cancelled() or task.exception() is None):
-            await partition.wait_lost()
-        elif task.done() and isinstance(task.exception(), CoordError):
-            await partition.wait_lost(timeout_s=_NOTICE_S)
-    finally:
-        was_held = partition.is_held
-        partition.stop_task(task)
-        cancelled = None
-        while not task.done():
-            try:
-                await asyncio.wait([task])
-            except asyncio.CancelledError as error:
-                cancelled = error
-        if not task.cancelled():
-            # Ignore a CoordError after a loss: it is usually a fenced-off write.
-            with contextlib.suppress(*(() if was_held and partition.is_valid else (CoordError,))):
-                task.result()
-        if cancelled is not None:
-            raise cancelled

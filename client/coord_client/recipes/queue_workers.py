@@ -13,7 +13,6 @@ from coord_client._api.client import Client
 from coord_client._holds.work import Work
 from coord_client._network.retry import TEMPORARY_ERRORS
 from coord_client._runtime.log import log
-from coord_client._session.session import ConnectionState
 from coord_client.recipes.directory import checked_int
 from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import WrongFunctionError
@@ -76,11 +75,11 @@ class QueueWorkers:
     async def _next_job(self) -> Job | None:
         """Claim a job, through any outage. Return None if the client closes."""
         failures = 0
-        while not self._is_closed():
+        while not self._client.is_closing():
             try:
                 return await self._claim()
             except CoordError as error:
-                if self._is_closed():
+                if self._client.is_closing():
                     break
                 if not isinstance(error, TEMPORARY_ERRORS):
                     raise
@@ -106,18 +105,15 @@ class QueueWorkers:
         self._parked += 1
         await self._wakeups.acquire()
 
-    def _is_closed(self) -> bool:
-        return self._client.work.is_closing or self._client.state is ConnectionState.CLOSED
-
     async def settle(self, job: Job, handle: Callable[[], Awaitable[None]]) -> None:
         """Await ``handle()`` in the job's block, and log an Exception from either."""
-        if self._is_closed():
+        if self._client.is_closing():
             job.release_soon()
             return
-        has_returned = False
+        has_returned, job.work.is_supervised = False, True
         try:
             with self._delaying_close(job):
-                async with job.supervised():
+                async with job:
                     await handle()
                     has_returned = True
         except WrongFunctionError:
@@ -132,7 +128,7 @@ class QueueWorkers:
         if has_returned and not is_stopped:
             text = "%r: job %s is done, but may be delivered again, because its ack failed: %s"
             log.warning(text, self._queue, job.id, error)
-        elif not (is_ours and (is_stopped or job.is_lost or self._is_closed())):
+        elif not (is_ours and (is_stopped or job.is_lost or self._client.is_closing())):
             text, trace = "%r: job %s failed in attempt %d: %r", not is_ours and error
             log.error(text, self._queue, job.id, job.attempt, error, exc_info=trace)
 

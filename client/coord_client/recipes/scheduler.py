@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import socket
@@ -13,23 +12,22 @@ from functools import partial
 from typing import Final
 
 from coord.model.acl import Acl
-from coord.model.errors import BadArgumentsError, CoordError, MisuseError
+from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.text import printable
 from coord_client._api.arguments import check_function, checked_seconds
 from coord_client._api.client import Client
-from coord_client._holds.work import finish
 from coord_client._runtime.log import log, repr_of
 from coord_client.recipes.directory import checked_int
-from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.scheduling.history import KEEP_MAX, RunRecord
 from coord_client.recipes.scheduling.request import request_run
 from coord_client.recipes.scheduling.runner import JobSettings, Runner, ScheduledRun
 from coord_client.recipes.scheduling.schedule import INTERVAL_MAX_S, Schedule
 from coord_client.recipes.scheduling.store import directory_of, read_history
-from coord_client.recipes.sequence import first_of
+from coord_client.recipes.supervision import supervise
 
 _DETAIL_BYTES: Final = 200
 """The size limit of a failure's description. Even a history full of them must fit in a znode."""
+_STOP_DETAIL: Final = "it was told to stop for a shutdown"
 
 Work = Callable[[ScheduledRun], Awaitable[object]]
 
@@ -69,7 +67,8 @@ class Scheduler:
         schedule goes on, except in a shutdown. None means no limit.
     :param drain_s: How long a graceful stop lets a run continue before telling it to stop. The
         client's ``stop_timeout_s`` begins after that. A run that outlasts ``drain_s`` counts as
-        ``stopped`` however it ends. ``drain_s`` does not apply to locks that the run takes.
+        ``stopped`` however it ends. The drain ends early if a lock inside the run is told to stop,
+        which closing the client does at once, or if a hold around the scheduler is lost.
     :param keep: The number of history entries, at most 1,000.
     :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
@@ -117,7 +116,7 @@ class Scheduler:
             max_runtime_s=max_runtime_s,
             keep=checked_int("keep", keep, 1, KEEP_MAX),
             drain_s=checked_seconds("drain_s", drain_s, 0),
-            stop_detail="it was told to stop for a shutdown",
+            stop_detail=_STOP_DETAIL,
         )
 
     def __repr__(self) -> str:
@@ -161,41 +160,30 @@ class Scheduler:
     async def _execute(self, work: Work, claim: RunRecord, run: ScheduledRun) -> RunRecord:
         subject = f"the run of {self._dir.path} due {run.due}"
         run.log_as(subject)
-        task = asyncio.create_task(await_work(work, run))
+        error: BaseException | None = None
+
+        def absorbs(failure: BaseException, _: bool) -> bool:
+            nonlocal error
+            error = failure
+            # Once the hold has ended, a CoordError is taken to mean its loss, which was logged.
+            if run.is_valid or not isinstance(error, CoordError):
+                log.error("%s failed: %r", subject, error, exc_info=error)
+            return True
+
         try:
-            await first_of(asyncio.wait([task]), run.wait_lost())
-        except asyncio.CancelledError:
-            # A shutdown may already have ended the work's task. The finally clause would then not
-            # revoke the hold.
-            run.revoke()
-            raise
+            await supervise(work, run, absorbs)
         finally:
-            is_stopped = run.stop_task(task)
-            try:
-                ended: asyncio.Future[None] = task.get_loop().create_future()
-                task.add_done_callback(lambda _: ended.set_result(None))
-                await finish(ended)
-            finally:
-                run.leave(error := _failure(task, run, subject))
-                await self._dir.client.work.wait_own_calls([run.work])
-        if is_stopped or (run.is_lost and isinstance(error, CoordError | None)):
-            return replace(claim, status="stopped", detail="its hold was lost")
+            run.leave(error)
+            await self._dir.client.work.wait_own_calls([run.work])
+        if run.work.has_seen_stop or (run.is_lost and isinstance(error, CoordError | None)):
+            cause = "its hold was lost" if run.is_lost else _STOP_DETAIL
+            return replace(claim, status="stopped", detail=cause)
         if error is None:
             return replace(claim, status="succeeded")
         detail = printable(repr(error)).encode(errors="replace")
         return replace(
             claim, status="failed", detail=detail[:_DETAIL_BYTES].decode(errors="ignore")
         )
-
-
-def _failure(task: asyncio.Task[None], run: ScheduledRun, subject: str) -> BaseException | None:
-    error = None if task.cancelled() else task.exception()
-    if task.cancelled() and not run.is_revoked:
-        error = MisuseError("work raised CancelledError, although the scheduler did not cancel it")
-    # Once the hold has ended, a CoordError is taken to mean a lost hold, which was logged already.
-    if error is not None and (run.is_valid or not isinstance(error, CoordError)):
-        log.error("%s failed: %r", subject, error, exc_info=error)
-    return error
 
 
 class _Log:

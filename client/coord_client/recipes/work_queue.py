@@ -42,7 +42,7 @@ from coord_client.recipes.job import Job, check_delay, enqueue
 from coord_client.recipes.job_search import JobSearch
 from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.queue_workers import QueueWorkers
-from coord_client.recipes.supervision import supervise
+from coord_client.recipes.supervision import logging_stop_errors, supervise
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999
@@ -181,7 +181,8 @@ class WorkQueue:
                 raise
 
         async def work_on(job: Job) -> None:
-            await workers.settle(job, partial(supervise, do, job, f"job {job.id}"))
+            absorbs = logging_stop_errors(f"job {job.id}")
+            await workers.settle(job, partial(supervise, do, job, absorbs))
 
         await workers.run(work_on)
 

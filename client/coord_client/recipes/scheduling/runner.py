@@ -29,7 +29,7 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord_client._api.client import Client
-from coord_client._holds.work import POLL_S, Work, finish, wait_despite_cancellation
+from coord_client._holds.work import POLL_S, Drain, Work, finish, wait_despite_cancellation
 from coord_client._network.retry import TEMPORARY_ERRORS
 from coord_client._session.session import ConnectionState
 from coord_client._session.values import Created
@@ -40,6 +40,7 @@ from coord_client.recipes.scheduling.backoff import Backoff, window_s
 from coord_client.recipes.scheduling.clock import CheckedClock
 from coord_client.recipes.scheduling.history import History, RunRecord
 from coord_client.recipes.scheduling.schedule import INTERVAL_MAX_S, Schedule
+from coord_client.recipes.supervision import drain
 
 AHEAD_S: Final = 60.0
 """A history that reaches this far into the future indicates a wrong clock."""
@@ -143,7 +144,8 @@ class Runner:
         self._requested_at = math.inf
         """When this host became able to take the pending ``run_now`` request, or infinity."""
         self._waits_until = 0.0
-        self._jobs: set[asyncio.Task[None]] = set()
+        self._jobs: dict[asyncio.Task[None], ScheduledRun] = {}
+        self._around: set[Work] = set()
         self._wanted = settings
         self._woken = asyncio.Event()
         self._stopped = asyncio.Event()
@@ -204,6 +206,7 @@ class Runner:
         if path in paths:  # Two runners would delete each other's claims.
             raise MisuseError(f"this client already runs a schedule at {path}")
         paths.add(path)
+        self._around = self._client.work.around_caller()
         self._supervise(work := Work())
         try:
             yield
@@ -223,14 +226,10 @@ class Runner:
 
         try:
             await release_on_exit(self._client, stop_between_claims())
-            following.cancel()
-            if self._jobs:
-                await asyncio.wait(self._jobs, timeout=self._settings.drain_s)
         finally:
-            tasks = [following, *self._jobs]
-            for task in tasks:
-                task.cancel()
-            await wait_despite_cancellation(lambda: all(task.done() for task in tasks))
+            following.cancel()
+            await drain(self._jobs, self._settings.drain_s, lambda task, _: task.cancel())
+        await wait_despite_cancellation(following.done)
 
     async def _watch(self) -> None:
         """Wake the runner when a run is requested or the history is deleted. A deletion must be
@@ -274,7 +273,7 @@ class Runner:
                 async with asyncio.timeout(min(max(wait_s, _TICK_S), SLEEP_MAX_S)):
                     await self._woken.wait()
             for job in [job for job in self._jobs if job.done()]:
-                self._jobs.remove(job)
+                del self._jobs[job]
                 job.result()
 
     async def _step(self) -> float:
@@ -380,9 +379,10 @@ class Runner:
         async with self._claiming, self._directory.ephemeral(name, before=write) as created:
             due = datetime.fromtimestamp(claim.scheduled, self.schedule.zone)
             hold = ScheduledRun(self._client, created, due)
+            hold.work.drain = Drain(self._around)
             self._claims.add(hold.path)
             job = self._job(self._settings, claim, hold, due_at)
-            self._jobs.add(asyncio.create_task(job, name=f"coord-{name}"))
+            self._jobs[asyncio.create_task(job, name=f"coord-{name}")] = hold
 
     def _rewind(self, history: History, now: float) -> History:
         """Try to drop entries that lie far in the future, unless this host's clock is skewed. Such
