@@ -34,7 +34,14 @@ from coord.model.znode import CreateMode, Stat
 from coord_client._api import opening
 from coord_client._api.arguments import check_callable, check_function, checked_result
 from coord_client._api.client import REQUEST_TIMEOUT_S, Client
-from coord_client._api.defaults import BACKOFF_S, NO_DEFAULT, OFFER_AFTER_S, RETAIN_S, Format
+from coord_client._api.defaults import (
+    BACKOFF_S,
+    DRAIN_S,
+    NO_DEFAULT,
+    OFFER_AFTER_S,
+    RETAIN_S,
+    Format,
+)
 from coord_client._api.transaction import Operations, Result
 from coord_client._api.watches import WatchStream
 from coord_client._blocking.callbacks import Listener, time_left_s
@@ -952,7 +959,7 @@ class SyncClient:
         allow_overlap: bool = False,
         max_delay_s: float = 60.0,
         max_runtime_s: float | None = None,
-        drain_s: float = 3.0,
+        drain_s: float = DRAIN_S,
         keep: int = 50,
         acl: Iterable[Acl] | None = None,
     ) -> coord_client.sync.SyncScheduler:

@@ -16,6 +16,7 @@ import pytest
 from coord.testing import Cluster
 from coord_client import Client, Lock, WorkQueue, connect, errors, sync
 from tests.support.client.helpers import client_of, settle, until
+from tests.support.client.memory_cluster import HOSTS
 from tests.support.client.virtual import fast_in_virtual_time, in_virtual_time
 from tests.support.polling import wait_until
 
@@ -24,8 +25,8 @@ _paths = itertools.count()
 
 
 @contextlib.asynccontextmanager
-async def running(queue, handler, concurrency=1):
-    task = asyncio.create_task(queue.run_forever(handler, concurrency))
+async def running(queue, handler, concurrency=1, **options):
+    task = asyncio.create_task(queue.run_forever(handler, concurrency, **options))
     try:
         yield task
     finally:
@@ -211,6 +212,89 @@ async def test_a_shutdown_waits_and_returns_the_jobs_uncounted(cluster, caplog, 
         queue = WorkQueue(client, "/q", max_attempts=1)
         assert [(await queue.get(0)).attempt for _ in range(2)] == [1, 1]
     assert errors_in(caplog) == []
+
+
+@pytest.mark.parametrize("how", ["cancel", "close"])
+@in_virtual_time
+async def test_a_shutdown_claims_nothing_and_lets_jobs_finish_for_drain_s(cluster, caplog, how):
+    began, done = [], []
+
+    async def handler(job):
+        began.append(job.data)
+        await asyncio.sleep(int(job.data))
+        done.append((job.data, job.is_held))
+
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put_all([b"2", b"3", b"5", b"6", b"0"])
+        async with running(queue, handler, 4):
+            await asyncio.sleep(1)
+            if how == "close":
+                await client.close()
+    assert (b"0" in began, done) == (False, [(b"2", True), (b"3", True)])
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        left = [await queue.get(0) for _ in range(await queue.size())]
+    assert [(it.data, it.attempt) for it in left] == [(b"5", 1), (b"6", 1), (b"0", 1)]
+    assert caplog.text.count("drain_s") == 1
+
+
+@in_virtual_time
+async def test_a_job_that_is_lost_during_the_drain_is_stopped_at_once(cluster, caplog):
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"")
+        async with running(queue, lambda _: asyncio.Event().wait(), drain_s=60) as task:
+            await asyncio.sleep(1)
+            task.cancel()
+            await asyncio.sleep(1)
+            cluster.remove(*claims(cluster))
+            await asyncio.sleep(1)
+            assert task.done()
+    assert "drain_s" not in caplog.text
+
+
+@pytest.mark.parametrize("consumer", ["run_forever", "get"])
+@in_virtual_time
+async def test_the_ack_outlasts_an_outage_while_the_job_is_held(cluster, consumer):
+    async def handler(_):
+        cluster.down = HOSTS
+        cluster.cut()
+        asyncio.get_running_loop().call_later(15, setattr, cluster, "down", set())
+
+    async with client_of(cluster, timeout_ms=40_000) as client:
+        queue = WorkQueue(client, "/q", max_attempts=1)
+        await queue.put(b"")
+        if consumer == "get":
+            async with queue.get() as job:
+                await handler(job)
+        else:
+            async with running(queue, handler):
+                await asyncio.sleep(20)
+        assert (await queue.size(), await queue.dead_letters()) == (0, [])
+
+
+@pytest.mark.parametrize(("how", "limit_s"), [("cancel", 10), ("close", 13), ("loss", 40)])
+@in_virtual_time
+async def test_the_wait_for_an_ack_ends_after_a_stop_or_a_loss(cluster, caplog, how, limit_s):
+    async def handler(_):
+        cluster.down = HOSTS
+        cluster.cut()
+
+    async with client_of(cluster, timeout_ms=40_000) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put(b"")
+        async with running(queue, handler) as task:
+            await asyncio.sleep(12)
+            assert "is done, but" not in caplog.text
+            async with asyncio.timeout(limit_s + 0.1):
+                if how == "loss":
+                    await asyncio.sleep(limit_s)
+                else:
+                    await client.close() if how == "close" else task.cancel()
+                    await asyncio.wait([task])
+            assert "is done, but may be delivered again" in caplog.text
+    assert "drain_s" not in caplog.text
 
 
 @pytest.mark.slow

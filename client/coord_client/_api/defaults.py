@@ -8,6 +8,7 @@ Format = Literal["json", "toml"]
 
 NO_DEFAULT: Final[Any] = object()
 BACKOFF_S: Final = 1.0
+DRAIN_S: Final = 3.0
 RETAIN_S: Final = 60.0
 """The default ``retain_s`` of discovery. Instances lost within this period count as lost together,
 because one fault can end their sessions at different times."""

@@ -13,6 +13,7 @@ from coord.model.errors import CoordError
 from coord.model.work_queues import DeadLetter
 from coord_client._api.arguments import check_function
 from coord_client._api.client import Client
+from coord_client._api.defaults import DRAIN_S
 from coord_client._api.transaction import Operations
 from coord_client._blocking.cancellation import Cancellable
 from coord_client._blocking.loop_thread import Background, on_new_thread
@@ -23,7 +24,6 @@ from coord_client._blocking.recipes import (
     until_stopped,
 )
 from coord_client._blocking.work_threads import WorkThreads, serve
-from coord_client._holds.work import finish
 from coord_client._runtime.log import log, repr_like
 from coord_client._runtime.statements import BLOCKING_ONLY
 from coord_client._session.session import ConnectionState
@@ -256,7 +256,13 @@ class SyncWorkQueue(Cancellable):
         )
         return self._background.run(put)
 
-    def run_forever(self, handler: Callable[[SyncJob], object], concurrency: int = 1) -> None:
+    def run_forever(
+        self,
+        handler: Callable[[SyncJob], object],
+        concurrency: int = 1,
+        *,
+        drain_s: float = DRAIN_S,
+    ) -> None:
         """Call ``handler(job)`` for each job, until :meth:`cancel` is called or the client closes.
 
         Up to ``concurrency`` jobs run at once, on reused worker threads. A return acknowledges the
@@ -265,12 +271,13 @@ class SyncWorkQueue(Cancellable):
         ForeignPathError.
 
         A thread cannot be cancelled, so a long handler must return once ``job.is_held`` is False,
-        as it is after a loss, a cancellation or a shutdown. Its job is then returned. This call
-        waits for all handlers, and acknowledges the job of one that finishes without seeing that
-        request. To give up for another reason, such as a lost lock, call ``job.release()``.
+        as it is after a loss, or ``drain_s`` seconds after a cancellation or a shutdown. Its job is
+        then returned. This call waits for all handlers, and acknowledges the job of one that
+        finishes without seeing a request to stop. To give up for another reason, such as a lost
+        lock, call ``job.release()``. :meth:`WorkQueue.run_forever` has the details of the drain.
         """
         check_function("handler", handler)
-        workers = QueueWorkers(self._client, self._inner, concurrency)
+        threads = WorkThreads(self._client, "coord-job")
 
         def do(job: SyncJob) -> object:
             try:
@@ -278,18 +285,14 @@ class SyncWorkQueue(Cancellable):
             except SystemExit as error:  # Even with the status 0, the job may be unfinished.
                 raise RuntimeError(f"the handler called sys.exit({error.code!r})") from error
 
-        async def work_on(threads: WorkThreads, job: Job) -> None:
+        async def handle(job: Job) -> None:
             job.work.place = f"thread {threads.name}"
             job.on_end(job.expect_release)
-            handle = partial(threads.call, do, SyncJob(self._background, job))
-            # The block is not cancelled, because the handler may still complete its job.
-            await finish(asyncio.create_task(workers.settle(job, handle)), job.tell_to_stop)
+            await threads.call(do, SyncJob(self._background, job))
 
-        async def consume(threads: WorkThreads) -> None:
-            await workers.run(partial(work_on, threads))
-
+        workers = QueueWorkers(self._client, self._inner, handle, concurrency, drain_s)
         with self._call() as call:
-            serve(self._background, call, WorkThreads(self._client, "coord-job"), consume)
+            serve(self._background, call, threads, lambda _: workers.run())
 
     def get(self, timeout_s: float | None = None) -> SyncJob:
         """Block until an item is available, and return its job: ``with queue.get() as job``.

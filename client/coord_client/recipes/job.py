@@ -17,6 +17,7 @@ from coord.model.errors import (
     CoordError,
     GuardError,
     NoNodeError,
+    OperationTimeoutError,
     SessionExpiredError,
     TransactionError,
 )
@@ -74,8 +75,9 @@ class _Ending(IntEnum):
 class Job(Hold):
     """A hold on one item. If it is released or lost before :meth:`ack`, the item stays queued.
 
-    ``async with job`` acknowledges the item. If the block raises an Exception, the item is
-    delivered again after the queue's backoff, or becomes a dead letter after its last attempt.
+    ``async with job`` acknowledges the item, and waits through an outage while the job is held.
+    If the block raises an Exception, the item is delivered again after the queue's backoff, or
+    becomes a dead letter after its last attempt.
 
     A shutdown returns the item at once, and does not count as an attempt except as stated below.
 
@@ -104,6 +106,8 @@ class Job(Hold):
         :meta private:
         """
         self._ending = _Ending.RELEASED
+        self._ack_limit: asyncio.Timeout | None = None
+        """The time limit of the block's own ack, while that ack is waiting."""
         self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
         self.attempt: Final = self._delivery.attempt
         """The number of this attempt, from 1. :class:`Job` says which attempts are not counted."""
@@ -302,4 +306,33 @@ class Job(Hold):
         if has_stopped_early:
             await release_on_exit(self._client, self.release())
             raise GuardError(f"job {self.id} of {self._queue.path} was told to stop and returned")
-        await self.ack()
+        try:
+            # If the job is lost during an outage, its guard ends the wait.
+            async with asyncio.timeout(None) as self._ack_limit:
+                if self.is_revoked or self.work.is_draining:
+                    self.limit_ack()
+                await self.ack(timeout_s=math.inf)
+        except OperationTimeoutError:
+            raise
+        except TimeoutError:
+            text = f"ack a job of {self._queue.path}: timed out after a request to stop"
+            raise OperationTimeoutError(text, definite=False) from None
+        finally:
+            self._ack_limit = None
+
+    def limit_ack(self) -> None:
+        """Give the block's own ack, if it is waiting, the time of one more request.
+
+        :meta private:
+        """
+        limit_s = self._client.limit_s(None)
+        if self._ack_limit and self._ack_limit.when() is None and limit_s is not None:
+            self._ack_limit.reschedule(self._loop.time() + limit_s)
+
+    def tell_to_stop(self) -> None:
+        """Also limit the wait for the ack.
+
+        :meta private:
+        """
+        super().tell_to_stop()
+        self.limit_ack()

@@ -9,14 +9,17 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, Protocol
 
 from coord.model.errors import CoordError, GuardError
+from coord_client._api.arguments import checked_seconds
 from coord_client._api.client import Client
-from coord_client._holds.work import Work
+from coord_client._holds.work import Drain, Work
 from coord_client._network.retry import TEMPORARY_ERRORS
 from coord_client._runtime.log import log
+from coord_client._runtime.threads import mark_retrieved
 from coord_client.recipes.directory import checked_int
 from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import WrongFunctionError
 from coord_client.recipes.sequence import first_of
+from coord_client.recipes.supervision import drain
 
 CONCURRENCY_MAX: Final = 4_096
 """A session is limited in its znodes and requests, and each running job needs some of both."""
@@ -29,38 +32,45 @@ class _Queue(Protocol):
 
 
 class QueueWorkers:
-    """Runs ``concurrency`` workers, each of which claims a job and passes it to ``work_on``.
+    """Runs ``concurrency`` workers, each of which claims a job and passes it to ``handle``.
 
     Only one idle worker waits for the queue, so an idle process costs the servers the same at any
     concurrency. The others are parked. Each claim wakes two of them, so a backlog soon has all.
     """
 
-    def __init__(self, client: Client, queue: _Queue, concurrency: int) -> None:
+    def __init__(
+        self,
+        client: Client,
+        queue: _Queue,
+        handle: Callable[[Job], Awaitable[None]],
+        concurrency: int,
+        drain_s: float,
+    ) -> None:
         self._client = client
         self._queue = queue
+        self._handle = handle
         self._concurrency = checked_int("concurrency", concurrency, 1, CONCURRENCY_MAX)
-        self._has_waiter = False
+        self._drain_s = checked_seconds("drain_s", drain_s, 0)
+        self._running: dict[asyncio.Task[None], Job] = {}
+        self._has_waiter = self._has_warned = False
         self._parked = 0
         self._wakeups = asyncio.Semaphore(0)
 
-    async def run(self, work_on: Callable[[Job], Awaitable[None]]) -> None:
-        """Run until cancelled or the client closes. Both cancel the calls of ``work_on``.
+    async def run(self) -> None:
+        """Run until cancelled or the client closes, and then let the running jobs drain.
 
         If a rejected credential closed the client, raise that error.
         """
-        is_stopped = asyncio.Event()
+        is_stopped, around = asyncio.Event(), self._client.work.around_caller()
         async with self._client.work.recipe() as track:
             with self._client.work.service(is_stopped.set):
-                workers = (self._serve(work_on, track, n > 0) for n in range(self._concurrency))
-                await first_of(*workers, is_stopped.wait())
+                workers = (self._serve(track, around, n > 0) for n in range(self._concurrency))
+                await first_of(*workers, is_stopped.wait(), self._drain_once_cancelled())
         if self._client.failure is not None:
             raise self._client.failure
 
     async def _serve(
-        self,
-        work_on: Callable[[Job], Awaitable[None]],
-        track: Callable[[Work], None],
-        is_parked: bool,
+        self, track: Callable[[Work], None], around: set[Work], is_parked: bool
     ) -> None:
         if is_parked:
             await self._park()
@@ -69,8 +79,33 @@ class QueueWorkers:
                 self._parked -= 1
                 self._wakeups.release()
             track(job.work)
-            await work_on(job)
+            job.work.drain = Drain(around)
+            # The job has a task of its own, so that cancelling the worker does not stop it.
+            self._running[task := asyncio.create_task(self._settle(job))] = job
+            task.add_done_callback(self._forget)
+            await asyncio.wait([task])
+            task.result()
             await job.work.wait_over()  # An abandoned executor call still counts as a running job.
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        mark_retrieved(task)
+        if not (job := self._running.pop(task)).work.is_block:  # A shutdown came before its start.
+            job.release_soon()
+
+    async def _drain_once_cancelled(self) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for job in self._running.values():
+                job.limit_ack()
+            await drain(self._running, self._drain_s, self._stop)
+
+    def _stop(self, _: object, job: Job) -> None:
+        if not (self._has_warned or job.is_settled or job.is_lost or job.work.is_left):
+            self._has_warned = True
+            text = "%r: stopping the running jobs, which may be delivered again; drain_s is %g s"
+            log.warning(text, self._queue, self._drain_s)
+        job.tell_to_stop()
 
     async def _next_job(self) -> Job | None:
         """Claim a job, through any outage. Return None if the client closes."""
@@ -105,16 +140,15 @@ class QueueWorkers:
         self._parked += 1
         await self._wakeups.acquire()
 
-    async def settle(self, job: Job, handle: Callable[[], Awaitable[None]]) -> None:
-        """Await ``handle()`` in the job's block, and log an Exception from either."""
-        if self._client.is_closing():
-            job.release_soon()
+    async def _settle(self, job: Job) -> None:
+        """Handle the job in its block, and log an Exception from either."""
+        if self._client.is_closing() or job.is_revoked or job.work.is_draining:
             return
         has_returned, job.work.is_supervised = False, True
         try:
             with self._delaying_close(job):
                 async with job:
-                    await handle()
+                    await self._handle(job)
                     has_returned = True
         except WrongFunctionError:
             raise  # Every job would fail, perhaps after its work has been done.
@@ -138,6 +172,7 @@ class QueueWorkers:
         job is settled, and a handler may go on after it has called ``ack``."""
         work = Work()
         work.is_block = work.is_supervised = True
+        work.drain = job.work.drain
         self._client.work.adopt(work, job)
         try:
             yield

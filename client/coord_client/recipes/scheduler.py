@@ -16,6 +16,7 @@ from coord.model.errors import BadArgumentsError, CoordError
 from coord.model.text import printable
 from coord_client._api.arguments import check_function, checked_seconds
 from coord_client._api.client import Client
+from coord_client._api.defaults import DRAIN_S
 from coord_client._runtime.log import log, repr_of
 from coord_client.recipes.directory import checked_int
 from coord_client.recipes.scheduling.history import KEEP_MAX, RunRecord
@@ -85,7 +86,7 @@ class Scheduler:
         allow_overlap: bool = False,
         max_delay_s: float = 60.0,
         max_runtime_s: float | None = None,
-        drain_s: float = 3.0,
+        drain_s: float = DRAIN_S,
         keep: int = 50,
         acl: Iterable[Acl] | None = None,
     ) -> None:

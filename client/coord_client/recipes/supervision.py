@@ -29,7 +29,8 @@ async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Ab
     is_stopping = True
     try:
         await asyncio.wait([task, stop], return_when=asyncio.FIRST_COMPLETED)
-        is_stopping = not task.done()
+        # During a drain, work that the program has cancelled may have returned early.
+        is_stopping = not task.done() or (hold.work.is_draining and task.cancelling() > 0)
     finally:
         # A program that cancels all tasks has already cancelled both.
         is_cancelled = stop.cancelling() and task.cancelling()

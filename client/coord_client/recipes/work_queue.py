@@ -28,7 +28,7 @@ from coord.model.work_queues import (
 )
 from coord_client._api.arguments import check_function, checked_data
 from coord_client._api.client import Client
-from coord_client._api.defaults import BACKOFF_S
+from coord_client._api.defaults import BACKOFF_S, DRAIN_S
 from coord_client._api.transaction import Operations
 from coord_client._holds.cache_waits import naming_copies
 from coord_client._runtime.log import repr_of
@@ -152,16 +152,24 @@ class WorkQueue:
             return await self._dir.run(step, at_most_once=True)
 
     async def run_forever(
-        self, handler: Callable[[Job], Awaitable[object]], concurrency: int = 1
+        self,
+        handler: Callable[[Job], Awaitable[object]],
+        concurrency: int = 1,
+        *,
+        drain_s: float = DRAIN_S,
     ) -> None:
         """Run ``handler(job)`` for each job, until cancelled or the client closes.
 
         A return acknowledges the job, unless the handler has called ``ack``, ``retry`` or
         ``release``. An exception is logged and counts as an attempt, and the loop continues.
 
-        If a job is lost, ``is_held`` turns False and its handler is cancelled. A shutdown does the
-        same for all handlers, waits for them, and returns their jobs without using up an attempt.
-        That can include a job whose handler has just returned.
+        If a job is lost, ``is_held`` turns False and its handler is cancelled. At a shutdown, the
+        call claims no more jobs, and does the same to the handlers that outlast ``drain_s``. It
+        waits for them, and returns their jobs without using up an attempt. It also returns the job
+        of a handler that has seen a request to stop, on its own hold or another.
+
+        During an outage, the acknowledgement waits for as long as the job is held. After a
+        shutdown has begun, it waits at most the client's ``request_timeout_s``.
 
         The call continues through outages and expired sessions. Permanent errors of the queue
         itself, such as NoAuthError and ForeignPathError, stop the handlers and are raised.
@@ -169,9 +177,11 @@ class WorkQueue:
         :param handler: An ``async def`` function that does one job.
         :param concurrency: How many jobs run at once, at most 4,096. A job is claimed only when it
             can start.
+        :param drain_s: How many seconds a shutdown lets running jobs continue. The drain ends early
+            for a job if a lock inside its handler is told to stop, which closing the client does at
+            once, and for all if a hold around this call is lost.
         """
         check_function("handler", handler, is_awaited=True)
-        workers = QueueWorkers(self._client, self, concurrency)
 
         async def do(job: Job) -> None:
             try:
@@ -180,11 +190,10 @@ class WorkQueue:
                 job.note_exit(error)
                 raise
 
-        async def work_on(job: Job) -> None:
-            absorbs = logging_stop_errors(f"job {job.id}")
-            await workers.settle(job, partial(supervise, do, job, absorbs))
+        async def handle(job: Job) -> None:
+            await supervise(do, job, logging_stop_errors(f"job {job.id}"))
 
-        await workers.run(work_on)
+        await QueueWorkers(self._client, self, handle, concurrency, drain_s).run()
 
     @enterable
     async def get(self, timeout_s: float | None = None) -> Job:
