@@ -188,3 +188,45 @@ async def test_system_suspend_counts_towards_the_request_timeout(cluster: Memory
         async with asyncio.timeout(1):
             with pytest.raises(OperationTimeoutError):
                 await reading
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+@in_virtual_time
+async def test_a_margin_is_reached_promptly_after_a_short_system_suspend(cluster, is_connected):
+    machine = Machine()
+    async with machine.client_of(cluster) as client:
+        hold = await Lock(client, "/x").acquire()
+        near = asyncio.ensure_future(hold.wait_lost(margin_s=3))
+        if is_connected:
+            cluster.freeze(cluster.host_of(client.session_id))
+        else:
+            cluster.down = HOSTS
+            cluster.cut()
+            await asyncio.sleep(4)
+        await settle()
+        machine.sleep(round(hold.remaining_s - 2))
+        async with asyncio.timeout(0.6):
+            await near
+
+
+@in_virtual_time
+async def test_an_idle_hold_does_not_poll(cluster):
+    """Each look at a hold reads the clock."""
+    reads = []
+
+    async def reads_while_idle(count):
+        holds = [await Lock(client, f"/{count}/{n}").acquire() for n in range(count)]
+        waits = asyncio.gather(*(it.wait_lost() for it in holds))
+        await asyncio.sleep(1)
+        reads.clear()
+        await asyncio.sleep(5)
+        made = len(reads)
+        await asyncio.gather(*(it.release() for it in holds), waits)
+        return made
+
+    def clock_ms():
+        reads.append(True)
+        return now_ms()
+
+    async with Client(cluster.connect_string, dial=cluster.dial, clock_ms=clock_ms) as client:
+        assert await reads_while_idle(10) - await reads_while_idle(0) <= 10 * 5

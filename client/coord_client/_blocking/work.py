@@ -465,3 +465,5 @@ class SyncPartitioner:
                 with contextlib.suppress(CoordError):
                     await asyncio.shield(finished)
             raise
+        finally:
+            del finished  # A reference cycle would keep the work's variables in memory.

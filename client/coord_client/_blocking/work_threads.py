@@ -42,7 +42,7 @@ class WorkThreads:
 
         def on_state(state: ConnectionState) -> None:
             if state is ConnectionState.CLOSED:
-                finished.cancel()
+                finished.cancel()  # noqa: F821  # It is deleted only after the last call.
 
         stop_listening = self._client.on_state(on_state)
         try:
@@ -54,8 +54,11 @@ class WorkThreads:
                 worker.stop()
             else:
                 self._idle.append(worker)
-            if not finished.cancel():
-                finished.result()
+            try:
+                if not finished.cancel():
+                    finished.result()
+            finally:
+                del finished  # A reference cycle would keep the work's variables in memory.
 
     def close(self) -> None:
         """End the idle threads now, and the others after their calls."""

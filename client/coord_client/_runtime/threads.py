@@ -98,19 +98,23 @@ def prepare_call(function: Callable[[], T]) -> tuple[Callable[[], None], asyncio
     future: asyncio.Future[T] = loop.create_future()
     future.add_done_callback(mark_retrieved)
 
-    def report(setter: Callable[..., object], *outcome: object) -> None:
+    # An error's traceback refers to this list, which must then be empty to avoid a cycle.
+    pending = [future]
+
+    def report(method: str, *outcome: object) -> None:
+        it = pending.pop()
         with contextlib.suppress(RuntimeError):  # The loop is closed, so nobody is waiting.
-            loop.call_soon_threadsafe(lambda: future.done() or setter(*outcome))
+            loop.call_soon_threadsafe(lambda: it.done() or getattr(it, method)(*outcome))
 
     def call() -> None:
         try:
-            report(future.set_result, function())
+            report("set_result", function())
         except StopIteration as error:  # Futures reject StopIteration.
-            report(future.set_exception, RuntimeError(f"the function raised {error!r}"))
+            report("set_exception", RuntimeError(f"the function raised {error!r}"))
         except Exception as error:  # noqa: BLE001
-            report(future.set_exception, error)
+            report("set_exception", error)
         except BaseException:  # SystemExit ends only this thread.
-            report(future.cancel)
+            report("cancel")
             raise
 
     return call, future

@@ -275,6 +275,7 @@ class Candidacy:
             self._attempts = 0
         if failure is not None:
             self._failed(failure, leadership)
+            del failure  # A reference cycle would keep the work's variables in memory.
         elif lasted_ms < _AT_ONCE_MS and leadership.is_held and not self._has_returned_at_once:
             self._has_returned_at_once = True
             log.warning(

@@ -1,0 +1,246 @@
+"""How elections, partitioners, schedulers and queues run, drain and stop their functions."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from coord.testing import Cluster
+from coord_client import LeaderElection, Lock, Partitioner, Scheduler, WorkQueue, sync
+from tests.support.client.helpers import client_of, until
+from tests.support.client.virtual import in_virtual_time
+from tests.support.polling import HANG_AFTER_S, wait_until
+
+pytestmark = pytest.mark.usefixtures("wall_clock")
+RECIPES = ["election", "partitioner", "scheduler", "queue"]
+DRAINING = ["scheduler", "queue"]
+
+
+async def serve(client, recipe, work, drain_s=0):
+    if recipe == "election":
+        await LeaderElection(client, "/r", "me").run_forever(work)
+    elif recipe == "partitioner":
+        await Partitioner(client, "/r", ["p"], "me").run_forever(work)
+    elif recipe == "scheduler":
+        await Scheduler(client, "/r", every_s=1, drain_s=drain_s).run_forever(work)
+    else:
+        await WorkQueue(client, "/r").put(b"")
+        await WorkQueue(client, "/r").run_forever(work, drain_s=drain_s)
+
+
+async def counts_as_done(cluster, recipe):
+    async with client_of(cluster) as client:
+        if recipe == "queue":
+            return await WorkQueue(client, "/r").size() == 0
+        runs = await Scheduler(client, "/r", every_s=1).history()
+        (status,) = (it.status for it in runs if it.started)
+        return {"succeeded": True, "stopped": False}[status]
+
+
+@pytest.mark.parametrize("how", ["repeated cancellation", "all tasks", "interrupted client"])
+@pytest.mark.parametrize("recipe", RECIPES)
+@in_virtual_time
+async def test_work_is_cancelled_once_and_saves_its_checkpoint(cluster, recipe, how):
+    began = asyncio.Event()
+
+    async def work(hold):
+        async with Lock(client, "/inner"):
+            try:
+                began.set()
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(2)
+                await client.transaction().add(hold.guard()).create("/saved").commit()
+
+    with contextlib.suppress(KeyboardInterrupt):
+        async with client_of(cluster) as client:
+            older = asyncio.all_tasks()
+            task = asyncio.create_task(serve(client, recipe, work))
+            await began.wait()
+            if how == "interrupted client":
+                raise KeyboardInterrupt
+            for each in asyncio.all_tasks() - older if how == "all tasks" else ():
+                each.cancel()
+            while how == "repeated cancellation" and task.cancel():
+                await asyncio.sleep(0.1)
+            await asyncio.wait([task])
+    await asyncio.gather(task, return_exceptions=True)
+    assert "/saved" in cluster.nodes
+
+
+@pytest.mark.parametrize(("how", "is_done"), [("cancel", True), ("close", False)])
+@pytest.mark.parametrize("recipe", DRAINING)
+@in_virtual_time
+async def test_work_with_a_lock_inside_counts_as_done_only_if_it_is(cluster, recipe, how, is_done):
+    """Closing the client tells the lock to stop, and cancelling the recipe does not."""
+    steps = []
+
+    async def work(_):
+        async with Lock(client, "/inner") as inner:
+            while len(steps) < 20 and not await inner.wait_lost(timeout_s=0.1):
+                steps.append(True)
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, recipe, work, drain_s=60))
+        await until(lambda: steps)
+        await client.close() if how == "close" else task.cancel()
+        await asyncio.wait([task])
+    assert (len(steps) == 20) == await counts_as_done(cluster, recipe) == is_done
+
+
+@pytest.mark.parametrize("recipe", DRAINING)
+@in_virtual_time
+async def test_a_drain_ends_when_a_lock_inside_the_work_is_told_to_stop(cluster, recipe):
+    holds = []
+
+    async def work(_):
+        async with Lock(client, "/inner") as inner:
+            holds.append(inner)
+            await asyncio.Event().wait()
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, recipe, work, drain_s=60))
+        await until(lambda: holds)
+        task.cancel()
+        assert (await asyncio.wait([task], timeout=1))[1]
+        holds[0].revoke()
+        assert (await asyncio.wait([task], timeout=0.5))[0]
+
+
+@pytest.mark.parametrize("leadership", ["kept", "lost", "lost in the drain"])
+@pytest.mark.parametrize("recipe", DRAINING)
+@in_virtual_time
+async def test_a_recipe_in_a_leaders_function_drains_only_while_it_leads(
+    cluster, recipe, leadership
+):
+    began, ended = asyncio.Event(), asyncio.Event()
+
+    async def work(_):
+        began.set()
+        try:
+            await asyncio.sleep(5)
+        finally:
+            ended.set()
+
+    async with client_of(cluster) as client:
+        election = LeaderElection(client, "/leader", "me")
+        task = asyncio.create_task(election.run(lambda _: serve(client, recipe, work, 60)))
+        await began.wait()
+        if leadership != "lost":
+            task.cancel()
+            await asyncio.sleep(1)
+        if leadership != "kept":
+            cluster.remove("/leader/holder")
+            await asyncio.wait_for(ended.wait(), 0.5)
+            task.cancel()
+        await asyncio.wait([task])
+    assert await counts_as_done(cluster, recipe) == (leadership == "kept")
+
+
+@in_virtual_time
+async def test_a_handler_that_stops_a_recipe_of_its_own_completes_its_job(cluster):
+    async def work(_):
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(1):
+                await election.run(lambda leadership: leadership.wait_lost())
+        assert not election.is_leader
+
+    async with client_of(cluster) as client:
+        election = LeaderElection(client, "/leader", "me")
+        task = asyncio.create_task(serve(client, "queue", work))
+        await asyncio.sleep(2)
+        assert await counts_as_done(cluster, "queue")
+    await task
+
+
+class Document:
+    """Stands for a large variable of the work."""
+
+
+@pytest.fixture
+def documents():
+    """The documents that are alive, without help from the garbage collector or the log."""
+    gc.disable()
+    logging.disable()
+    yield weakref.WeakSet()
+    logging.disable(logging.NOTSET)
+    gc.enable()
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+@in_virtual_time
+async def test_the_variables_of_failed_work_are_freed(cluster, documents, recipe):
+    counts = []
+
+    async def work(_):
+        counts.append(len(documents))
+        documents.add(document := Document())
+        raise ValueError(id(document))
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, recipe, work))
+        await until(lambda: len(counts) == 3)
+    await task
+    assert counts == [0, 0, 0]
+
+
+@pytest.fixture
+def client(monkeypatch):
+    monkeypatch.undo()  # A real cluster needs the real time of day.
+    with Cluster(1) as cluster, sync.connect(cluster.hosts) as connected:
+        yield connected
+
+
+def serve_blocking(client, recipe, work):
+    if recipe == "election":
+        client.election("/r", "me").run_forever(work)
+    elif recipe == "partitioner":
+        client.partitioner("/r", ["p"], "me").run_forever(work)
+    elif recipe == "scheduler":
+        client.scheduler("/r", every_s=1).run_forever(work)
+    else:
+        client.work_queue("/r").put(b"")
+        client.work_queue("/r").run_forever(work)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_the_variables_of_failed_blocking_work_are_freed(client, documents, recipe):
+    counts = []
+
+    def work(_):
+        counts.append(len(documents))
+        documents.add(document := Document())
+        raise ValueError(id(document))
+
+    with ThreadPoolExecutor() as pool:
+        serving = pool.submit(serve_blocking, client, recipe, work)
+        wait_until(lambda: len(counts) >= 2)
+        client.close()
+        serving.result(HANG_AFTER_S)
+    assert counts[:2] == [0, 0]
+
+
+@pytest.mark.slow
+def test_a_blocking_drain_ends_when_the_lock_around_the_recipe_is_lost(client):
+    queue, began = client.work_queue("/q"), threading.Event()
+
+    def consume():
+        with client.lock("/lock"):
+            queue.run_forever(lambda job: (began.set(), job.wait_lost()), drain_s=3_600)
+
+    queue.put(b"")
+    with ThreadPoolExecutor() as pool:
+        serving = pool.submit(consume)
+        assert began.wait(HANG_AFTER_S)
+        queue.cancel()
+        client.delete("/lock/holder")
+        serving.result(HANG_AFTER_S)
+    assert queue.size() == 1
