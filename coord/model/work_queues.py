@@ -1,4 +1,4 @@
-"""The znodes of a work queue and the steps that add items, for the client and the HTTP API.
+"""The znodes of a work queue and the steps that change it, for the client and the HTTP API.
 
 A queue has the children ``items``, ``claims`` and, once an item has used up its attempts, ``dead``.
 """
@@ -7,15 +7,24 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
+from itertools import islice
 from typing import Final, NamedTuple
 
 from coord.model import requests as rq
-from coord.model.acl import READ_ONLY
-from coord.model.errors import CompareError, NodeExistsError
+from coord.model.acl import CREATE, DELETE, READ, READ_ONLY, Acl, without_hash
+from coord.model.errors import (
+    CompareError,
+    InvalidAclError,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+)
+from coord.model.inherit_rules import EXACT_COPY, is_exact_copy
 from coord.model.paths import join, name_of
-from coord.model.recipe_steps import Commit, RecipeSteps
+from coord.model.recipe_steps import NAMES_PER_STEP, Commit, RecipeSteps
 from coord.model.recipes import MARK_PREFIX
+from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 
 WORK_QUEUE: Final = "work queue"
@@ -28,6 +37,7 @@ FEW_ITEMS: Final = 32
 """If ``items`` has at most this many children, their names are checked when the items are counted.
 This keeps a stray znode from making an empty queue seem to have an item."""
 _SKIPPED_NUMBERS_MAX: Final = 256
+_CALLER_READS: Final = Acl(READ, "auth", "")
 
 
 class DeadLetter(NamedTuple):
@@ -105,3 +115,103 @@ async def requeue(queue: RecipeSteps, letter: DeadLetter) -> str | None:
         (item,) = await add_items(queue, [letter.data], letter.priority, None, removal)
         return item
     return None
+
+
+async def give_up(
+    queue: RecipeSteps,
+    item: str,
+    data: bytes,
+    stat: Stat,
+    attempts: int,
+    before: Sequence[rq.Operation],
+) -> str:
+    """Move an item to the dead letters, in one transaction with the operations ``before``, and
+    return the letter's path. ``data`` and ``stat`` are those of the item named ``item``.
+
+    The letter gets the queue's ACL or inherits that of ``dead``, unless that would give it a reader
+    that the item lacks. It then gets the item's ACL.
+    """
+    path = join(queue.path, f"items/{item}")
+    letter = join(queue.path, f"dead/{letter_prefix(id_of(item, stat), attempts)}")
+
+    async def move(acl: Iterable[Acl]) -> str:
+        create = rq.Create(letter, data, tuple(acl), CreateMode.PERSISTENT_SEQUENTIAL, 0)
+        results = await queue.commit((*before, rq.Delete(path, -1), create))
+        return str(results[-1][1])
+
+    own = await _acl_of(queue, path)
+    of_dead = await _prepare_dead(queue)
+    usual = queue.acl or of_dead
+    if usual and not await _adds_readers(queue, usual, own):
+        return await move(queue.acl or (EXACT_COPY,))
+    copy = [it async for part in _parts(queue, own) for it in part if _can_copy(it)]
+    if len(copy) < len(own):
+        # Only ADMIN reveals password hashes, so those entries are lost. The caller, which has read
+        # the item, takes their place. If it has no login, a copied entry lets it read.
+        with contextlib.suppress(InvalidAclError):
+            return await move((*copy, _CALLER_READS))
+    return await move(copy)
+
+
+async def _prepare_dead(queue: RecipeSteps) -> list[Acl] | None:
+    """Create ``dead`` if it is missing. Return its ACL, or None if the caller may not read it."""
+    path = join(queue.path, "dead")
+    try:
+        return await _acl_of(queue, path)
+    except NoAuthError:
+        return None
+    except NoNodeError:
+        acl = queue.acl or await _acl_for_dead(queue)
+    with contextlib.suppress(NodeExistsError):
+        await queue.channel.write(rq.Create(path, b"", acl, CreateMode.PERSISTENT, 0))
+    with contextlib.suppress(NoAuthError):
+        return await _acl_of(queue, path)
+    return None
+
+
+async def _acl_for_dead(queue: RecipeSteps) -> tuple[Acl, ...]:
+    """The ACL of ``items``, in which whoever may delete an item may also create its letter.
+
+    If that ACL cannot be copied in full, ``dead`` inherits the queue's. A partial copy could keep
+    consumers from adding letters.
+    """
+    acl: list[Acl] = []
+    try:
+        of_items = await _acl_of(queue, join(queue.path, "items"))
+    except NoAuthError:
+        return (EXACT_COPY,)
+    async for part in _parts(queue, of_items):
+        if not all(map(_can_copy, part)):
+            return (EXACT_COPY,)
+        acl += (it._replace(perms=it.perms | CREATE) if it.perms & DELETE else it for it in part)
+    return tuple(acl)
+
+
+async def _adds_readers(queue: RecipeSteps, acl: Sequence[Acl], other: Sequence[Acl]) -> bool:
+    """Whether ``acl`` grants READ to an identity that ``other`` does not name as a reader. Where
+    ``other`` hides a password hash, only the user names can be compared."""
+    readers = {it[1:] async for part in _parts(queue, other) for it in part if it.perms & READ}
+    if ("world", "anyone") in readers:
+        return False
+    async for part in _parts(queue, acl):
+        for it in part:
+            if it.perms & READ and readers.isdisjoint((it[1:], without_hash(it)[1:])):
+                return True
+    return False
+
+
+def _can_copy(entry: Acl) -> bool:
+    return is_exact_copy((entry,), EXACT_COPY)
+
+
+async def _acl_of(queue: RecipeSteps, path: str) -> list[Acl]:
+    entries, _ = await queue.channel.read(rq.GetAcl(path, int(ReadLevel.LINEARIZABLE)))
+    return [Acl(*it) async for part in _parts(queue, entries) for it in part]
+
+
+async def _parts(queue: RecipeSteps, acl: Iterable[Acl]) -> AsyncIterator[list[Acl]]:
+    """Yield an ACL in parts and let other work run between them, because it can be very long."""
+    entries = iter(acl)
+    while part := list(islice(entries, NAMES_PER_STEP)):
+        await queue.pace(part)
+        yield part

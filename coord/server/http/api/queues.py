@@ -1,4 +1,4 @@
-"""Endpoints that inspect work queues and requeue their dead letters."""
+"""Endpoints that inspect work queues and requeue or discard their dead letters."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def _count(
     return None if listed is None else sum(1 for it in listed[0] if pattern.fullmatch(it))
 
 
-_QUEUE: Final = marked_kind(
+QUEUE: Final = marked_kind(
     WORK_QUEUE,
     "queues",
     _describe,
@@ -108,9 +108,9 @@ async def list_letters(call: Call) -> web.StreamResponse:
     path, after = call.path, call.query.text("after")
     limit = call.query.number("limit", 100, 1, FOUND_MAX)
     async with call.caller() as caller:
-        await require_recipe(caller, path, _QUEUE)
+        await require_recipe(caller, path, QUEUE)
         await call.take_turn()
-        look, dead = Look(call, call.view(caller), _QUEUE), join(path, "dead")
+        look, dead = Look(call, call.view(caller), QUEUE), join(path, "dead")
         try:
             names, _, more = await call.run(look.view.children(dead, after, limit))
         except NoNodeError:
@@ -155,14 +155,31 @@ async def requeue_letter(call: Call) -> web.StreamResponse:
     refuse_sequence(call.request, "a requeue")
     path, name = call.path, member(await call.json(), "name", str)
     async with call.caller() as caller:
-        await require_recipe(caller, path, _QUEUE)
+        await require_recipe(caller, path, QUEUE)
         letter = await _read_letter(caller, path, name)
         steps = RecipeSteps(CallerChannel(caller), path, WORK_QUEUE)
         item = None if letter is None else await _requeue(steps, letter)
     if item is None:
-        missing = f"the queue {path} has no dead letter {name[:64]!r}"
-        raise NoNodeError(f"{missing}; it may have been requeued or discarded")
+        raise _no_letter(path, name)
     return answer({"path": path, "id": item}, 201)
+
+
+async def discard_letter(call: Call) -> web.StreamResponse:
+    refuse_sequence(call.request, "a discard")
+    path, name = call.path, call.query.required("name")
+    async with call.caller() as caller:
+        await require_recipe(caller, path, QUEUE)
+        if LETTER.fullmatch(name):
+            check_path(letter := join(path, f"dead/{name}"))
+            with contextlib.suppress(NoNodeError):
+                await caller.write_one(rq.Delete(letter, -1))
+                return answer({"path": path, "name": name})
+    raise _no_letter(path, name)
+
+
+def _no_letter(queue: str, name: str) -> NoNodeError:
+    missing = f"the queue {queue} has no dead letter {name[:64]!r}"
+    return NoNodeError(f"{missing}; it may have been requeued or discarded")
 
 
 _LETTER: Final = obj({
@@ -176,7 +193,7 @@ _LETTER: Final = obj({
 
 ENDPOINTS: Final = (
     *read_endpoints(
-        _QUEUE, "Count a work queue's items, claims and dead letters; null if unreadable"
+        QUEUE, "Count a work queue's items, claims and dead letters; null if unreadable"
     ),
     Endpoint(
         "GET",
@@ -195,5 +212,14 @@ ENDPOINTS: Final = (
         body=obj({"name": TEXT}),
         statuses=(201,),
         notes="The move is atomic, and fails with 404 if the letter is gone.",
+    ),
+    Endpoint(
+        "DELETE",
+        "/v1/dead-letters/{path}",
+        discard_letter,
+        "Discard a dead letter",
+        obj({"path": PATH, "name": TEXT}),
+        query={"name": TEXT},
+        notes="The parameter `name` is required.",
     ),
 )

@@ -66,10 +66,12 @@ FIGURES = re.compile(rb"/top/vault\S* (has version \d|has \d+ children|was grant
 PATHS = ("/", "/top", "/top/vault", "/top/vault/key", "/top/vault/lock", "/top/late", "/top/gone")
 """The outsider knows or guesses these. The first two are readable."""
 WRITTEN = ("/top/vault", "/top/vault/key", "/top/vault/new", f"{QUOTA}/top/vault/zookeeper_stats")
+ITEM = "100-now-0"
 LETTER = "100-now-0000000000.1.0000000000"
 RECIPES = {
     "queues": "work queue",
     "dead-letters": "work queue",
+    "running-jobs": "work queue",
     "shared-locks": "semaphore of 1",
     "drains": "group",
     "partitioners": "partitioner",
@@ -146,6 +148,9 @@ class Scene:
             )
             self.write(
                 *(private(f"{base_path}/{it}") for it in ("items", "dead", f"dead/{LETTER}"))
+            )
+            self.write(
+                private(f"{base_path}/claims"), private(f"{base_path}/claims/{ITEM}", mode=1)
             )
         self.write(*(create(it, secret_of(it)) for it in ("/top/late", "/top/gone")))
         self.middle = self.reader.revision
@@ -389,6 +394,8 @@ def http_options(scene, endpoint, schemas):
         values["fingerprint"] = (None, f"{scene.middle}.e3b0c44298fc1c14")
     if "/dead-letters/" in endpoint.path:
         values["name"] = (LETTER,)
+    if "/running-jobs/" in endpoint.path:
+        values["name"] = (ITEM,)
     flags = ("false", "true") if schemas is endpoint.query else BOTH
     choices = combinations({
         name: flags if schema.get("type") == "boolean" else schema.get("enum") or values[name]

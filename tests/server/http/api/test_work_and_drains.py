@@ -153,6 +153,17 @@ async def test_a_large_dead_letter_is_requeued_after_the_items_znode_was_deleted
     assert await queue.dead_letters() == []
 
 
+async def test_a_dead_letter_is_discarded_once_by_a_user_who_may_delete_it(api, client):
+    queue = await with_letters(client, b"first", b"second", acl=READABLE)
+    await client.create("/q/dead/stray")
+    url = f"/v1/dead-letters/q?name={(await first_letter(api))['name']}"
+
+    assert (await api.refused("DELETE", url)).status == 403
+    assert [(await api.ask("DELETE", url, headers=ANN)).status for _ in range(2)] == [200, 404]
+    assert (await api.refused("DELETE", "/v1/dead-letters/q?name=stray", headers=ANN)).status == 404
+    assert [it.data for it in await queue.dead_letters()] == [b"second"]
+
+
 async def test_requeues_and_drains_refuse_the_coord_sequence_header(api, client):
     """They can take several writes, so repeating a number could not return the first result."""
     queue = await with_letters(client, b"")
@@ -160,6 +171,7 @@ async def test_requeues_and_drains_refuse_the_coord_sequence_header(api, client)
     async with Service(client, "web", address="10.0.0.1", port=80, id="a"):
         for method, url, body in (
             ("POST", "/v1/dead-letters/q", await first_letter(api)),
+            ("DELETE", "/v1/dead-letters/q?name=a", None),
             ("POST", "/v1/drains/services/web", {"name": "a"}),
             ("DELETE", "/v1/drains/services/web?name=a", None),
         ):
