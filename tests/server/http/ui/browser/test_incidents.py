@@ -259,13 +259,13 @@ def test_a_requeue_whose_reply_is_lost_shows_the_letters_that_remain(new_tab, cl
         with pytest.raises(KeyError), queue.get():
             raise KeyError
     page = open_services(new_tab(errors_allowed=True))
-    page.get_by_role("button", name="Review").click()
+    page.get_by_role("button", name="Review the dead letters").click()
     dialog = page.get_by_role("dialog", name="Dead letters")
     dialog.get_by_text("second").wait_for()
     assert not dialog.get_by_role("button", name="Requeue", exact=True).count()
     page.keyboard.press("Escape")
     sign_in(page)
-    page.get_by_role("button", name="Review").click()
+    page.get_by_role("button", name="Review the dead letters").click()
     dialog.get_by_label("Select all 2 shown").check()
 
     def lose(route):

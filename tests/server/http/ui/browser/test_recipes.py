@@ -38,7 +38,7 @@ def server(tmp_path_factory):
                     await client.admin.add_user(name, password="secret", roles=[name])
 
             root.call(add_users)
-            yield SimpleNamespace(url=f"http://{http}", root=root)
+            yield SimpleNamespace(url=f"http://{http}", root=root, hosts=node.client)
     finally:
         node.kill()
 
@@ -207,6 +207,48 @@ def test_dead_letters_that_are_selected_on_several_pages_are_all_requeued(visit,
     assert "3 selected, 2 of them on other pages" in tally
 
 
+def test_selected_dead_letters_are_discarded_after_a_confirmation(visit, root):
+    queue = failed_queue(root, "/app/mail", b"first", b"second")
+    page = visit("operator")
+    press(page, "Review the dead letters of /app/mail")
+    page.get_by_label("Select 100-now-0000000000").check()
+    question = page.get_by_role("dialog", name="Discard 1 dead letter")
+
+    press(page, "Discard…")
+    question.get_by_role("button", name="Cancel").click()
+    assert len(queue.dead_letters()) == 2
+    press(page, "Discard…")
+    press(page, "Discard")
+
+    page.get_by_label("Select all 1 shown").wait_for()
+    assert ([it.data for it in queue.dead_letters()], queue.size()) == ([b"second"], 0)
+
+
+def test_a_running_job_is_given_up_unless_its_attempt_has_ended(visit, root, server):
+    """The worker's name is not rendered as HTML."""
+    with connect(server.hosts, client_name="<b>mailer") as worker:
+        queue = worker.work_queue("/app/mail")
+        queue.put(b"stuck")
+        job = queue.get()
+        page = visit("operator")
+        press(page, "Review the running jobs of /app/mail")
+        page.get_by_role("dialog").get_by_text("<b>mailer").wait_for()
+        job.release()
+        job = queue.get()
+
+        press(page, f"Give up {job.id}")
+        press(page, "Give up")
+        page.get_by_text("had already ended").wait_for()
+        page.get_by_role("dialog").get_by_role("cell", name="2", exact=True).wait_for()
+        assert job.is_held
+
+        press(page, f"Give up {job.id}")
+        press(page, "Give up")
+        page.get_by_text("No running jobs that you may read.").wait_for()
+        wait_until(lambda: not job.is_held)
+        assert [(it.id, it.attempts) for it in queue.dead_letters()] == [(job.id, 2)]
+
+
 def test_drain_warns_of_an_instance_that_has_become_the_last_healthy_one(visit, root):
     """Only the warning's own button drains it, so pressing Enter twice does not."""
     with instance(root, "a"), instance(root, "b"):
@@ -277,17 +319,23 @@ def test_an_instance_is_drained_and_undrained(visit, root, user):
         wait_focus(page, "Drain b")
 
 
-def test_a_reader_is_offered_neither_drain_nor_requeue(visit, root):
-    failed_queue(root, "/app/mail", b"letter")
-    with instance(root, "a"), instance(root, "b"):
+def test_a_reader_is_offered_no_change(visit, root):
+    queue = failed_queue(root, "/app/mail", b"letter")
+    queue.put(b"")
+    with instance(root, "a"), instance(root, "b"), queue.get() as job:
         page = visit("viewer")
         page.get_by_text("2 of 2 healthy").wait_for()
         assert page.get_by_role("button", name="Drain").count() == 0
 
         press(page, "Review the dead letters of /app/mail")
         page.get_by_role("dialog").get_by_text("letter", exact=True).wait_for()
-        assert page.get_by_role("button", name="Requeue").count() == 0
+        assert page.get_by_role("button", name=re.compile("Requeue|Discard")).count() == 0
         assert page.get_by_role("checkbox").count() == 0
+
+        press(page, "Cancel")
+        press(page, "Review the running jobs of /app/mail")
+        page.get_by_role("link", name=job.id).wait_for()
+        assert page.get_by_role("button", name="Give up").count() == 0
 
 
 def test_an_anonymous_user_must_sign_in_to_drain(visit, root):

@@ -13,7 +13,7 @@ let opened = 0;
 /**
  * Opens a dialog, which closes when `submit(visit)` succeeds and otherwise shows the error. The user is
  * asked before changes to `entered()`, by default the text fields, are discarded. `size` is "wide", or
- * "editor" for a dialog whose value field takes the free room.
+ * "editor" for a dialog whose value field takes the free room. Without `action`, it can only be closed.
  * If the outcome of a write is unknown, the dialog shows what `present(visit)` finds out.
  * With `needsUser`, the default while a user is signed in, submitting offers a sign-in once the login
  * has ended. Otherwise the reads and dry runs that precede a write would be anonymous.
@@ -76,8 +76,8 @@ export function openDialog({
       "div.dialog-foot",
       {},
       h("span.muted.small.grow", {}, note),
-      h("button", { type: "button", onclick: dismiss }, "Cancel"),
-      button,
+      h("button", { type: "button", onclick: dismiss }, action ? "Cancel" : "Close"),
+      action && button,
     ),
   );
   const dialog = h(size ? `dialog.${size}` : "dialog", { "aria-labelledby": titleId }, form);

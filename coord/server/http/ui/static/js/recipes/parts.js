@@ -19,6 +19,8 @@ export function word(one) {
     : h("bdi", {}, shownName(text.length > WORD_MAX ? `${text.slice(0, WORD_MAX)}…` : text));
 }
 
+export const loading = () => h("p.empty", { "aria-busy": "true" }, "Loading…");
+
 export const treeLink = (path) => h("a.link", { href: address("tree", path) }, pathElement(path));
 
 export function tablePanel(title, headings, rows, shown) {

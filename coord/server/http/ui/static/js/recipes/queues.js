@@ -1,4 +1,4 @@
-// The panel of work queues, and the dialog that requeues their dead letters.
+// The panel of work queues, and the dialog that requeues or discards their dead letters.
 
 import { readActions, untilUnreadable } from "/page/js/actions.js";
 import { app, toast } from "/page/js/app.js";
@@ -8,15 +8,21 @@ import { h, patch, setText } from "/page/js/dom.js";
 import { count, counted, namedText, when } from "/page/js/format.js";
 import { signIn } from "/page/js/login.js";
 import { address, escaped, join } from "/page/js/paths.js";
-import { treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { loading, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { RunningJobs } from "/page/js/recipes/running_jobs.js";
 
 const LETTERS_A_PAGE = 100;
 
 export function queuesPanel(title, entries, { renew }) {
   const figure = (number) => (number === null ? h("span.faint", {}, "no access") : count(number));
   const rows = entries.map(({ path, depth, claimed, dead }) => {
-    const key = `letters ${path}`;
-    const open = () => new Letters(path, () => renew(path)).load();
+    const opener = (text, Dialog) =>
+      rowButton(
+        `${text} ${path}`,
+        text,
+        `Review the ${text.toLowerCase()} of ${namedText(path)}`,
+        () => new Dialog(path, () => renew(path)).load(),
+      );
     return h(
       "tr",
       { "data-key": path },
@@ -27,9 +33,13 @@ export function queuesPanel(title, entries, { renew }) {
       h(
         "td",
         {},
-        dead
-          ? rowButton(key, "Review", `Review the dead letters of ${namedText(path)}`, open)
-          : null,
+        h(
+          "div.row-buttons",
+          {},
+          // On a busy queue, a button that depended on the number would come and go.
+          claimed === null ? null : opener("Running jobs", RunningJobs),
+          dead ? opener("Dead letters", Letters) : null,
+        ),
       ),
     );
   });
@@ -38,12 +48,10 @@ export function queuesPanel(title, entries, { renew }) {
     ["Depth", "w-15"],
     ["In progress", "w-15"],
     ["Dead letters", "w-rest"],
-    ["Action", "w-action"],
+    ["Actions", "w-25"],
   ];
   return tablePanel(title, headings, rows, entries.length);
 }
-
-const loading = () => h("p.empty", { "aria-busy": "true" }, "Loading…");
 
 /** Shows one page of letters at a time. It does not update live, so rows stay put while the user chooses. */
 class Letters {
@@ -78,7 +86,13 @@ class Letters {
       this.load(this.page.after);
     });
     Object.assign(this, { dialog, visit, button });
-    button.hidden = true;
+    this.discardButton = h(
+      "button",
+      { type: "button", onclick: () => this.confirmDiscard() },
+      "Discard…",
+    );
+    button.before(this.discardButton);
+    button.hidden = this.discardButton.hidden = true;
   }
 
   async load(after) {
@@ -90,14 +104,15 @@ class Letters {
         [join(this.path, "dead"), join(this.path, "items")],
         visit,
       );
-      this.button.hidden =
-        !app.isSignedIn || !dead.includes("delete_children") || !items.includes("create_children");
+      this.maySelect = app.isSignedIn && dead.includes("delete_children");
+      this.discardButton.hidden = !this.maySelect;
+      this.button.hidden = !this.maySelect || !items.includes("create_children");
       this.page = {
         ...(await visit.get(this.url, { limit: LETTERS_A_PAGE, after })),
         after,
         readMs,
       };
-      if (!this.button.hidden) this.deselectUnlisted();
+      if (this.maySelect) this.deselectUnlisted();
       this.draw();
       untilUnreadable(() => this.page.letters.map(({ name }) => this.pathOf(name)), visit).then(
         () => this.load(after),
@@ -140,11 +155,12 @@ class Letters {
     const elsewhere = this.chosen.size - letters.filter(({ name }) => this.chosen.has(name)).length;
     const where = elsewhere ? `, ${count(elsewhere)} of them on other pages` : "";
     setText(this.tally, this.chosen.size ? `${count(this.chosen.size)} selected${where}` : "");
+    this.discardButton.disabled = !this.chosen.size;
     const all = this.box(letters.map(({ name }) => name));
     const rows = letters.map((letter) => ({
       key: letter.name,
       cells: [
-        !this.button.hidden && this.box([letter.name], `Select ${letter.id}`),
+        this.maySelect && this.box([letter.name], `Select ${letter.id}`),
         this.link(letter),
         word(letter) ?? h("span.faint", {}, "empty"),
         count(letter.attempts),
@@ -165,11 +181,15 @@ class Letters {
       h(
         "div.page-head",
         {},
-        rows.length && !this.button.hidden
+        rows.length && this.maySelect
           ? h("label.choice", {}, all, `Select all ${count(rows.length)} shown`)
           : null,
         !app.isSignedIn &&
-          h("button.small", { type: "button", onclick: () => signIn() }, "Sign in to requeue"),
+          h(
+            "button.small",
+            { type: "button", onclick: () => signIn() },
+            "Sign in to requeue or discard",
+          ),
         h("span.grow"),
         h("span.muted.small", { "data-key": "age" }, "Listed at ", when(readMs)),
         turn("Reload", after),
@@ -192,20 +212,44 @@ class Letters {
     return h("a.link.mono", { href, onclick: () => this.dialog.close() }, id);
   }
 
-  /** Requeues the selected letters until the dialog closes. After an error, the rest stay selected. */
   async requeue() {
-    const chosen = [...this.chosen].sort();
-    if (!chosen.length) throw new Error("Select the letters to requeue.");
-    let [requeued, gone] = [0, 0];
+    if (!this.chosen.size) throw new Error("Select the letters to requeue.");
+    await this.removeChosen(this.dialog, "Requeued", (name) =>
+      app.write("POST", this.url, { body: { name } }),
+    );
+  }
+
+  confirmDiscard() {
+    const { dialog } = openDialog({
+      title: `Discard ${counted(this.chosen.size, "dead letter")}`,
+      body: h(
+        "p",
+        {},
+        `This deletes the selected letters of ${namedText(this.path)}. Their jobs will not run again.`,
+      ),
+      note: this.tally.textContent,
+      action: "Discard",
+      tone: "danger",
+      submit: () =>
+        this.removeChosen(dialog, "Discarded", (name) =>
+          app.write("DELETE", this.url, { query: { name } }),
+        ),
+    });
+    dialog.addEventListener("close", () => this.load(this.page.after));
+  }
+
+  /** Calls `remove` for each selected letter until `dialog` closes. After an error, the rest stay selected. */
+  async removeChosen(dialog, done, remove) {
+    let [removed, gone] = [0, 0];
     try {
-      for (const name of chosen) {
-        if (!this.dialog.open) break;
+      for (const name of [...this.chosen].sort()) {
+        if (!dialog.open) break;
         try {
-          await app.write("POST", this.url, { body: { name } });
-          requeued += 1;
+          await remove(name);
+          removed += 1;
         } catch (problem) {
           if (problem.isUnknown) {
-            problem.message += " A letter that is still listed can safely be requeued again.";
+            problem.message += ` A letter that is still listed can safely be ${done.toLowerCase()} again.`;
             this.load(this.page.after);
           }
           if (!problem.isMissing) throw problem;
@@ -216,7 +260,7 @@ class Letters {
         this.draw();
       }
     } finally {
-      if (requeued) toast(`Requeued ${counted(requeued, "dead letter")}.`);
+      if (removed) toast(`${done} ${counted(removed, "dead letter")}.`);
       if (gone)
         toast(`${counted(gone, "letter was", "letters were")} already requeued or discarded.`);
     }
