@@ -178,3 +178,22 @@ async def test_a_jobs_history_gains_writers_only_for_participants(cluster, acl, 
             await asyncio.sleep(0.5)
         await ann.add_auth("digest", "ops:pw")
         assert list((await ann.get_acl("/job/history"))[0]) == of_history
+
+
+@pytest.mark.parametrize("given", [None, acl_of(ann=ALL, eve=READ)])
+@pytest.mark.parametrize("protected", ["items", "item"])
+@fast_in_virtual_time
+async def test_a_dead_letter_is_no_more_readable_than_its_item(cluster, protected, given):
+    async with user(cluster, "ann") as ann:
+        queue = WorkQueue(ann, PATH, max_attempts=1, acl=given)
+        await queue.put(b"secret")
+        (name,) = await ann.children(f"{PATH}/items")
+        await ann.set_acl(f"{PATH}/items/{name}", acl_of(ann=ALL))
+        if protected == "items":
+            await ann.set_acl(f"{PATH}/items", acl_of(ann=ALL))
+        with contextlib.suppress(OSError):
+            async with await queue.get():
+                raise OSError("the job fails")
+
+        (letter,) = await queue.dead_letters()
+        assert list((await ann.get_acl(letter.path))[0]) == acl_of(ann=ALL)

@@ -23,13 +23,12 @@ from coord.model import requests as rq
 from coord.model.errors import (
     BadArgumentsError,
     CompareError,
-    NodeExistsError,
     NoNodeError,
     TransactionError,
 )
 from coord.model.paths import parent_of
 from coord.model.recipes import sequence_of
-from coord.model.work_queues import LETTER, DeadLetter, id_of, letter_of, letter_prefix
+from coord.model.work_queues import LETTER, DeadLetter, give_up, id_of, letter_of
 from coord.model.znode import CreateMode
 from coord_client._runtime.log import log
 from coord_client._session.values import Created, Node
@@ -135,11 +134,7 @@ class Deliveries:
     ) -> None:
         """Move an item to the dead letters, in one transaction with the operations ``before``."""
         queue, job = self.queue, id_of(item, node.stat)
-        with contextlib.suppress(NodeExistsError):
-            await queue.create("dead")
-        before = (*before, rq.Delete(queue / f"items/{item}", -1))
-        mode = CreateMode.PERSISTENT_SEQUENTIAL
-        await queue.create(f"dead/{letter_prefix(job, attempts)}", node.data, mode, before=before)
+        await give_up(queue.steps(), item, node.data, node.stat, attempts, queue.on_server(before))
         log.warning("job %s of %s is a dead letter after attempt %d", job, queue.path, attempts)
 
     async def remove_orphans(self, claims: Claims, items: set[str]) -> None:
