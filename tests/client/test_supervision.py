@@ -160,6 +160,26 @@ async def test_a_handler_that_stops_a_recipe_of_its_own_completes_its_job(cluste
     await task
 
 
+@in_virtual_time
+async def test_wait_lost_notices_that_a_recipe_has_cancelled_the_owner(cluster):
+    """A thread may wait so while the cancelled task waits for that thread."""
+    waits = []
+
+    async def work(_):
+        async with Lock(client, "/inner") as inner:
+            waits.append(asyncio.create_task(inner.wait_lost()))
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await waits[0]
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, "election", work))
+        await asyncio.sleep(1)
+        task.cancel()
+        assert (await asyncio.wait([task], timeout=1))[0]
+
+
 class Document:
     """Stands for a large variable of the work."""
 

@@ -1276,7 +1276,8 @@ class Client:
 
         :meta private:
         """
-        self.work.note_cancellations()
+        if self.work.note_cancellations():
+            self.on_state_change(self.state)  # A cancellation may end a ``wait_lost``.
 
     def on_attached(self) -> None:
         """Renew the watches on a new connection."""

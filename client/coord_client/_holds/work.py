@@ -547,11 +547,13 @@ class WorkTable:
         log.warning(text + " while a thread of AnyIO works for it", work.subject, _NOTICE_S)
         return True
 
-    def note_cancellations(self) -> None:
-        """Time the owners' cancellations, for threads that read ``is_held`` only now and then."""
-        for work in self._holds:
-            if not work.is_supervised:
-                work.note_cancellation()
+    def note_cancellations(self) -> bool:
+        """Time the owners' cancellations, for threads that read ``is_held`` only now and then.
+        Return whether any owner of a hold is cancelled."""
+        plain = [it for it in self._holds if it.is_held and not it.is_supervised]
+        for work in plain:
+            work.note_cancellation()
+        return any(it.cancelled_at < math.inf for it in plain)
 
     def expect_end(self, work: Work) -> None:
         if work.owner is not None:
