@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from coord.model.features import PREVIOUS_RELEASE
 from tests.support.cluster.releases import NEWEST, source_of
 
 pytest.register_assert_rewrite(
@@ -32,5 +31,5 @@ def released_source(tmp_path_factory):
 
 @pytest.fixture
 def serving_level_source(tmp_path_factory):
-    """The code of the release whose feature level is SERVING_LEVEL."""
-    return source_of("{}.{}.0".format(*PREVIOUS_RELEASE), tmp_path_factory)
+    """The code of the release that added SERVING_LEVEL. No later one can hold a lower level."""
+    return source_of("0.12.0", tmp_path_factory)

@@ -114,6 +114,10 @@ COMMAND_LINES = (
         "coord import file --json cli.export --id 1 --dir warned --initial 1={closed}/{hosts}"
         " --ignore-warnings"
     ),
+    "coord create --json /given --acl world:anyone:crwa",
+    "coord set --json --create /given/set value --acl world:anyone:ra",
+    "coord txn --json --acl world:anyone:ra 'create /given/txn'",
+    "coord mirror pull --json /given pulled --once --mode 640",
 )
 """Run in this order. Append lines for what a release adds."""
 OWN_PROCESS = ("lock", "elect", "serve")

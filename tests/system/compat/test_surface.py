@@ -13,10 +13,7 @@ from tests.system.compat.introspect import describe_function
 
 EQUIVALENT = ()
 """Changed declarations that keep or correct the result of every documented call, and why."""
-ANNOUNCED = (
-    "coord render --mode default: removed",
-    "coord_early_replies_total: removed",  # The step is among those of 0.12.0.
-)
+ANNOUNCED = ()
 """Deliberate breaks, each of which has an upgrade step in the changelog."""
 RELEASED = LAST_RELEASE.read("surface.json.gz")
 

@@ -76,12 +76,12 @@ async def test_program_runs_on_the_current_code(name, tmp_path):
     await _run_program(name, CURRENT, CURRENT, tmp_path)
 
 
-@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_11", "program_0_12"]))
+@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_12", "program_0_13"]))
 async def test_program_runs_if_the_server_is_upgraded_first(released_source, name, tmp_path):
     await _run_program(name, released_source, CURRENT, tmp_path)
 
 
-@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_12"]))
+@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_13"]))
 async def test_program_runs_if_the_client_is_upgraded_first(released_source, name, tmp_path):
     await _run_program(name, CURRENT, released_source, tmp_path)
 
@@ -120,8 +120,8 @@ async def test_rolling_upgrade_and_the_way_back_keep_sessions_and_locks(released
         steps = _upgrade_and_downgrade(first, second, third, released_source)
         hosts = ",".join(each.client for each in servers)
         async with (
-            _running_program("program_0_12", released_source, hosts),
-            _running_program("program_0_11", CURRENT, hosts),
+            _running_program("program_0_13", released_source, hosts),
+            _running_program("program_0_12", CURRENT, hosts),
             _load(hosts, (released_source, CURRENT)) as pause,
         ):
             for number, (server, end, version, leader, entry) in enumerate(steps):
