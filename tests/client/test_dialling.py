@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import operator
 import os
 import socket
 from types import SimpleNamespace
@@ -44,6 +45,21 @@ def test_connecting_to_an_ip_address_does_not_call_getaddrinfo_on_uvloop():
             dial(Loop, *server.getsockname())
         server.listen()
         dial(Loop, *server.getsockname())
+
+
+def test_dialling_works_on_a_loop_that_takes_only_descriptor_numbers():
+    """rloop, which Granian uses, is such a loop."""
+
+    class Loop(uvloop.Loop):
+        def add_writer(self, fd, callback):
+            super().add_writer(operator.index(fd), callback)
+
+        def remove_writer(self, fd):
+            return super().remove_writer(operator.index(fd))
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        dial(Loop, *server.getsockname())
+        server.accept()[0].close()
 
 
 @pytest.mark.slow

@@ -196,11 +196,11 @@ async def _connect_without_lookup(sock: socket.socket, target: str | tuple[objec
     loop, is_writable = asyncio.get_running_loop(), asyncio.Event()
     with contextlib.suppress(BlockingIOError):
         sock.connect(target)
-    loop.add_writer(sock, is_writable.set)
+    loop.add_writer(sock.fileno(), is_writable.set)
     try:
         await is_writable.wait()
     finally:
-        loop.remove_writer(sock)
+        loop.remove_writer(sock.fileno())
     if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
         raise OSError(code, os.strerror(code))
 
