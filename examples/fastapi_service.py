@@ -11,6 +11,7 @@ It starts without a cluster, answers during an outage and recovers by itself.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import socket
 from collections.abc import AsyncIterator
@@ -19,10 +20,11 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI
 from pydantic import BaseModel
 
-from coord_client import Group, Hold, LeaderElection, LiveConfig, connect
+from coord_client import ConnectionState, Group, Hold, LeaderElection, LiveConfig, connect
 
 HOSTS = os.environ.get("COORD_HOSTS", "127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183")
 ROOT = "/examples/service"
+log = logging.getLogger(__name__)
 
 
 class Settings(BaseModel):
@@ -48,18 +50,26 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
                 txn.put(ROOT, report.encode(), make_parents=True)
             await asyncio.sleep(1)
 
+    async def campaign() -> None:
+        while client.state is not ConnectionState.CLOSED:
+            try:
+                await LeaderElection(client, f"{ROOT}/leader", name).run_forever(lead)
+                return
+            except Exception:  # For example, an ACL is wrong until an operator repairs it.
+                log.exception("the campaign failed")
+                await asyncio.sleep(5)
+
     async with (
         client,
         config,
         await group.join(name, background=True),
         group.view(background=True) as view,
-        asyncio.TaskGroup() as tasks,
     ):
         app.state.config, app.state.view, app.state.leadership = config, view, None
-        election = LeaderElection(client, f"{ROOT}/leader", name)
-        campaign = tasks.create_task(election.run_forever(lead))
+        task = asyncio.create_task(campaign())
         yield
-        campaign.cancel()
+        await client.close()  # This stops the leader while its configuration is still open.
+        task.cancel()
 
 
 app = FastAPI(lifespan=lifespan)

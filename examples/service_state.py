@@ -5,9 +5,11 @@ Nothing connects at import, so a server may import this module before it forks i
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -15,6 +17,7 @@ from coord_client import sync
 
 HOSTS = os.environ.get("COORD_HOSTS", "127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183")
 ROOT = "/examples/service"
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -34,6 +37,16 @@ class State:
     view: sync.SyncGroupView
     leadership: sync.SyncHold | None = None
     """The most recent leadership, which may have been lost."""
+
+    def campaign(self) -> None:
+        """Take part in the election until the client closes."""
+        while self.client.state is not sync.ConnectionState.CLOSED:
+            try:
+                self.client.election(f"{ROOT}/leader", self.name).run_forever(self.lead)
+                return
+            except Exception:  # For example, an ACL is wrong until an operator repairs it.
+                log.exception("the campaign failed")
+                time.sleep(5)
 
     def lead(self, leadership: sync.SyncHold) -> None:
         """Do the leader's work until the leadership is lost."""
@@ -67,9 +80,6 @@ def state() -> Iterator[State]:
         )
         with config, group.join(name, background=True), group.view(background=True) as view:
             worker = State(name, client, config, view)
-            election = client.election(f"{ROOT}/leader", name)
-            leader = threading.Thread(target=election.run_forever, args=(worker.lead,), daemon=True)
-            leader.start()
+            threading.Thread(target=worker.campaign, daemon=True).start()
             yield worker
-            election.cancel()
-            leader.join()  # The leader finishes its step before the next one starts.
+            client.close()  # The leader finishes its step before the next one starts.

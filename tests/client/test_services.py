@@ -9,13 +9,15 @@ import signal
 import socket
 import subprocess
 import sys
+import urllib.error
 import urllib.request
 from pathlib import Path
 
 import pytest
 
+from coord.model.acl import ADMIN, READ
 from coord.testing import Cluster
-from coord_client import sync
+from coord_client import OPEN, Acl, sync
 from tests.support.polling import until
 
 pytestmark = pytest.mark.integration
@@ -57,17 +59,31 @@ def running(command, cluster, folder, **options):
                 os.killpg(process.pid, signal.SIGKILL)
 
 
+@contextlib.contextmanager
+def serving(example, cluster, folder):
+    """Run an example. Yields its process, and a function that returns its answer to a request."""
+    http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def status():
+        try:
+            with http.open(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=30) as reply:
+                return json.load(reply)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = SERVERS[example].format(listener.fileno())
+        with running(command, cluster, folder, pass_fds=[listener.fileno()]) as process:
+            yield process, status
+
+
 @pytest.mark.parametrize("example", SERVERS)
 async def test_example_service_recovers_from_outages_expiry_and_deleted_znodes(
     example, stopped, tmp_path
 ):
     """It starts without a cluster, and finally stops cleanly during an outage."""
-    cluster, listener = stopped, socket.create_server(("127.0.0.1", 0))
-    http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-    def status():
-        with http.open(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=30) as reply:
-            return json.load(reply)
+    cluster = stopped
 
     async def recovered(greeting):
         with sync.connect(cluster.hosts) as client:
@@ -81,8 +97,7 @@ async def test_example_service_recovers_from_outages_expiry_and_deleted_znodes(
         await until(lambda: status() == expected)
         return leader.token
 
-    command = SERVERS[example].format(listener.fileno())
-    with listener, running(command, cluster, tmp_path, pass_fds=[listener.fileno()]) as process:
+    with serving(example, cluster, tmp_path) as (process, status):
         assert status() == {"greeting": "hello", "stale": True, "members": [], "token": None}
         cluster.heal()
         await recovered("one")
@@ -100,6 +115,43 @@ async def test_example_service_recovers_from_outages_expiry_and_deleted_znodes(
         process.terminate()
         assert "Traceback" not in process.communicate()[0]
         assert process.returncode in (0, -signal.SIGTERM)  # uvicorn raises the signal again.
+
+
+@pytest.mark.parametrize("example", SERVERS)
+async def test_example_service_logs_a_refused_campaign_and_leads_after_the_repair(
+    example, coord_cluster, tmp_path
+):
+    path = "/examples/service/leader"
+    with sync.connect(coord_cluster.hosts) as operator:
+        operator.create(path, make_parents=True)
+        operator.set_acl(path, [Acl(READ | ADMIN, "world", "anyone")])
+        with serving(example, coord_cluster, tmp_path) as (process, status):
+            assert status()["token"] is None
+            assert any("NoAuthError" in line for line in process.stdout)
+            operator.put("/examples/service/config", b'{"greeting": "hi"}')
+            await until(lambda: status()["greeting"] == "hi")
+            operator.set_acl(path, OPEN)
+            await until(lambda: status()["token"])
+            process.terminate()
+            process.communicate()
+    assert not coord_cluster.sessions()
+
+
+@pytest.mark.parametrize("example", SERVERS)
+async def test_example_service_fails_requests_once_a_rejected_credential_has_closed_its_client(
+    example, stopped, tmp_path
+):
+    for name in ("fastapi_service.py", "service_state.py"):
+        source = (ROOT / "examples" / name).read_text()
+        source = source.replace("connect(HOSTS,", 'connect(HOSTS, auth=[("token", "wrong")],')
+        (tmp_path / name).write_text(source)
+    with serving(example, stopped, tmp_path) as (process, status):
+        assert status()["stale"]
+        stopped.heal()
+        await until(lambda: status() == 500)
+        process.terminate()
+        assert process.communicate()[0].count("the campaign failed") == 1
+        assert process.returncode in (0, -signal.SIGTERM)
 
 
 def test_elect_again_waits_for_the_cluster(stopped, tmp_path):

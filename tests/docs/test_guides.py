@@ -24,6 +24,9 @@ from pathlib import Path
 
 import pytest
 
+from coord.model.acl import ADMIN, READ
+from coord.model.limits import PATH_BYTES_MAX
+from coord_client import OPEN, Acl, connect
 from tests.support.cluster.processes import free_port
 from tests.support.polling import until
 
@@ -113,9 +116,13 @@ class Reader:
         self.running.append(process)
         return process
 
-    def output(self):
+    def printed(self):
         """What all commands have printed since the last one was started."""
-        text = "\n".join(log.read_text(encoding="utf-8") for log in self.folder.glob("*.log"))
+        return "\n".join(log.read_text(encoding="utf-8") for log in self.folder.glob("*.log"))
+
+    def output(self):
+        """Like ``printed``, but a traceback fails the test."""
+        text = self.printed()
         assert "Traceback" not in text, text
         return text
 
@@ -232,4 +239,58 @@ async def test_each_step_of_a_walkthrough_has_the_shown_result(reader, blocks):
             await reader.enter(command, shown)
         elif language == "text":
             await reader.wait_printed(text)
+    await reader.stop()
+
+
+def blocks_of(page):
+    """The texts of a guide's blocks."""
+    return [it[2] for it in BLOCK.finditer((ROOT / "docs/guide" / page).read_text("utf-8"))]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the servers need POSIX")
+@pytest.mark.parametrize(
+    ("page", "server", "path", "shown"),
+    [
+        ("frameworks.md", "gunicorn", "/leader", "leading"),
+        ("schedules.md", "uvicorn", "/cron/carts", "expiring carts"),
+        ("schedules.md", "gunicorn", "/cron/reminders", "sending reminders"),
+    ],
+)
+async def test_background_work_of_a_server_logs_a_refusal_and_starts_after_the_repair(
+    reader, page, server, path, shown
+):
+    for text in blocks_of(page):
+        if (name := FILE_NAME.match(text)) and "/" not in name[1]:
+            reader.save(name[1], text)
+    (command,) = [it[2:].splitlines()[0] for it in blocks_of(page) if it.startswith(f"$ {server}")]
+    async with connect(reader.cluster.hosts) as operator:
+        await operator.create(path, make_parents=True)
+        await operator.set_acl(path, [Acl(READ | ADMIN, "world", "anyone")])
+        process = reader.start(command)
+        await until(lambda: "NoAuthError" in reader.printed(), reader.printed)
+        await operator.set_acl(path, OPEN)
+    await until(lambda: shown in reader.printed().splitlines(), reader.printed)
+    process.terminate()
+    await until(lambda: process.poll() is not None, reader.printed)
+    assert not reader.cluster.sessions()
+
+
+async def test_the_partitioner_outlasts_lists_that_it_refuses(reader):
+    """The first list is refused at the start, and the second while the worker runs."""
+    (source,) = [it for it in blocks_of("work.md") if "set_partitions" in it]
+    reader.save("example.py", source)
+    too_long = "/feeds/" + "n" * (PATH_BYTES_MAX - len("/feeds/"))
+    async with connect(reader.cluster.hosts) as operator:
+        await operator.create("/feeds")
+        await operator.create(too_long)
+        reader.start("python example.py")
+        await reader.wait_printed("…keeping the old partitions…")
+        await operator.delete(too_long)
+        await reader.wait_printed("consuming eu")
+        reader.forget_output()
+        await operator.create(too_long)
+        await reader.wait_printed("…keeping the old partitions…")
+        await operator.delete(too_long)
+        await operator.create("/feeds/asia")
+        await reader.wait_printed("consuming asia")
     await reader.stop()
