@@ -70,7 +70,7 @@ class ClaimOrder:
     async def claim_any(
         self, names: list[str], overlapping: Overlapping, claim: Callable[[str], Awaitable[T]]
     ) -> T | None:
-        """Call ``claim`` on the sorted ``names`` until one returns a job, or return None."""
+        """Call ``claim`` on ``names``, best first, until one returns a job, or return None."""
         if self._left.issubset(names):
             self._window = 1.0  # No other consumer has taken an item since the latest search.
         clock = asyncio.get_running_loop().time
@@ -106,10 +106,14 @@ class ClaimOrder:
         self._pause_s = min(2 * self._pause_s + step_s, most_s) * (1 - self._spread() * 3 / 4)
 
     async def wait_turn(self, items_changed: Callable[[], Awaitable[None]]) -> None:
-        """After a change of the queue, leave a new item to the consumers with shorter pauses.
+        """Wait until the items have not changed for the length of this object's pause.
 
-        A change of the items starts the pause again, because it may be another new item. A busy
-        queue never rests, so the whole wait has a limit, which is random to spread the searches.
+        An idle consumer calls this before it searches again. The winner of the latest race has no
+        pause, so it claims a new item while the losers wait here, and they send no claims that
+        would fail. Each change restarts the pause, because it may be another new item.
+
+        The items of a busy queue change all the time, so the wait ends after _WAIT_S_MAX at the
+        latest. The exact limit is random, so that the waiting consumers do not search together.
         """
         if pause_s := self._pause_s:
             with contextlib.suppress(TimeoutError):

@@ -6,6 +6,9 @@ count. The count is written together with each claim, so it includes attempts th
 listing ``claims``. To update these znodes, a consumer deletes and recreates them, which needs no
 WRITE permission.
 
+An attempt that ends in an orderly way but without a backoff leaves ``<item>.after0``. A count with
+neither a claim nor a backoff record therefore means that the consumer has died or lost its session.
+
 These znodes can outlive their item, for example if it is deleted by hand. A consumer that finds no
 work deletes such orphans.
 """
@@ -28,6 +31,7 @@ from coord.model.errors import (
 )
 from coord.model.paths import parent_of
 from coord.model.recipes import sequence_of
+from coord.model.types import ReadLevel
 from coord.model.work_queues import LETTER, DeadLetter, give_up, id_of, letter_of
 from coord.model.znode import CreateMode
 from coord_client._runtime.log import log
@@ -45,6 +49,11 @@ _INTERRUPTED_MAX: Final = 1_000
 _RECORD: Final = re.compile(r"(?P<id>\d{3}-\w+-\d+)\.(?:attempts|after(?P<due>\d+))")
 
 
+def attempts_of(count: Node) -> int:
+    """The number in an ``.attempts`` znode, or 0 if it holds something else."""
+    return int(count.data) if count.data.isdigit() else 0
+
+
 class Claims:
     """The parsed children of a queue's ``claims`` znode."""
 
@@ -53,7 +62,8 @@ class Claims:
         self.records: Final[dict[str, list[str]]] = {}
         """The names of each item's ``.attempts`` and ``.after<time>`` znodes."""
         self.backoffs: Final[dict[str, int]] = {}
-        """When each failed item's backoff ends, in milliseconds of cluster time."""
+        """When each failed item's backoff ends, in milliseconds of cluster time. It is 0 for an
+        item that was returned without a backoff."""
         for name in names:
             if (record := _RECORD.fullmatch(name)) is None:
                 self.held.add(name)
@@ -70,6 +80,9 @@ class Deliveries:
         self.queue: Final = queue
         self.max_attempts: Final = max_attempts or math.inf
         self._backoff_s = backoff_s
+        self._counts: dict[str, tuple[int | None, Node]] = {}
+        """The counts that were read for unclaimed items, each with the backoff that it had then."""
+        self._reading_counts = asyncio.Lock()
         self._interrupted: dict[str, tuple[int, int]] = {}
         """Up to _INTERRUPTED_MAX interrupted attempts by item, as (attempt number, claim revision).
 
@@ -89,6 +102,33 @@ class Deliveries:
         doubled_s = self._backoff_s * (1 << min(attempt - 1, _DOUBLINGS_MAX))
         return math.ceil(1_000 * min(doubled_s, max(self._backoff_s, BACKOFF_S_MAX)))
 
+    async def counts(self, items: list[str], claims: Claims) -> dict[str, Node]:
+        """Return the ``.attempts`` znodes of unclaimed items, where they exist.
+
+        A count is read again only once ``claims`` shows another delivery. A delivery that ended in
+        a crash between two listings goes unnoticed, so :meth:`next_of` may find a higher count.
+        """
+        async with self._reading_counts:
+            self._counts = {
+                item: (backoff, count)
+                for item, (backoff, count) in self._counts.items()
+                if item in claims.records
+                and item not in claims.held
+                and backoff == claims.backoffs.get(item)
+            }
+            found = {it: self._counts[it][1] for it in items if it in self._counts}
+
+            async def read(item: str) -> None:
+                path, get = self.queue / f"claims/{item}.attempts", self.queue.client.get
+                with contextlib.suppress(NoNodeError):
+                    found[item] = await get(path, level=ReadLevel.SESSION, timeout_s=math.inf)
+                    self._counts[item] = claims.backoffs.get(item), found[item]
+
+            unread = [it for it in items if it not in found]
+            for start in range(0, len(unread), _READS_IN_FLIGHT):
+                await asyncio.gather(*map(read, unread[start : start + _READS_IN_FLIGHT]))
+            return found
+
     async def next_of(self, item: str, claims: Claims) -> Delivery | None:
         """Plan the item's next delivery.
 
@@ -100,15 +140,20 @@ class Deliveries:
         clearing: list[rq.Operation] = [rq.Delete(queue / f"claims/{n}", -1) for n in records]
         count = None
         if f"{item}.attempts" in records:
-            count = await queue.client.get(queue / f"claims/{item}.attempts", timeout_s=math.inf)
+            count = await self._count_of(item, claims)
             clearing.insert(0, rq.Compare(count.path, "czxid", "=", count.stat.czxid))
             if item not in claims.backoffs:
                 await self._check_no_backoff(item)
         if count is not None or item in self._interrupted:
-            node = await queue.client.get(queue / f"items/{item}", timeout_s=math.inf)
+            try:
+                node = await queue.client.get(queue / f"items/{item}", timeout_s=math.inf)
+            except NoNodeError:
+                # Retries and suspects are found by their records, so each search would try again.
+                await self._remove_records(item, records)
+                raise
             # Ignore counts older than the item: they belong to a deleted item of the same name.
-            if count is not None and count.data.isdigit() and count.stat.czxid > node.stat.czxid:
-                previous = int(count.data)
+            if count is not None and count.stat.czxid > node.stat.czxid:
+                previous = attempts_of(count)
             attempt, revision = self._interrupted.get(item, (0, 0))
             if revision > node.stat.czxid:
                 previous = max(previous, attempt)
@@ -116,7 +161,15 @@ class Deliveries:
                 unclaimed = rq.Compare(queue / f"claims/{item}", "exists", "=", False)
                 await self.give_up(item, node, previous, (unclaimed, *clearing))
                 return None
-        return Delivery(self, item, previous + 1, clearing)
+        return Delivery(self, item, previous + 1, clearing, had_backoff=item in claims.backoffs)
+
+    async def _count_of(self, item: str, claims: Claims) -> Node:
+        """Read an item's count, unless it was read during the same backoff."""
+        backoff, count = self._counts.pop(item, (None, None))
+        if count is not None and backoff and backoff == claims.backoffs.get(item):
+            return count
+        path = self.queue / f"claims/{item}.attempts"
+        return await self.queue.client.get(path, timeout_s=math.inf)
 
     async def _check_no_backoff(self, item: str) -> None:
         """Raise CompareError if the item has a backoff, or a claim that could end in one.
@@ -140,13 +193,16 @@ class Deliveries:
     async def remove_orphans(self, claims: Claims, items: set[str]) -> None:
         """Delete some attempt and backoff znodes whose item is gone. ``items`` are known to
         exist."""
-        queue = self.queue
         for item in sorted(claims.records.keys() - items)[:_ORPHANS_PER_CALL]:
-            txn = queue.client.transaction().compare(queue / f"items/{item}", "exists", "=", False)
-            for name in claims.records[item]:
-                txn.delete(queue / f"claims/{name}")
-            with contextlib.suppress(TransactionError):
-                await txn.commit(math.inf)
+            await self._remove_records(item, claims.records[item])
+
+    async def _remove_records(self, item: str, records: list[str]) -> None:
+        queue = self.queue
+        txn = queue.client.transaction().compare(queue / f"items/{item}", "exists", "=", False)
+        for name in records:
+            txn.delete(queue / f"claims/{name}")
+        with contextlib.suppress(TransactionError):
+            await txn.commit(math.inf)
 
     async def dead_letters(self, limit: int | None) -> list[DeadLetter]:
         """Return the oldest dead letters, at most ``limit``."""
@@ -187,11 +243,14 @@ class Delivery:
         item: str,
         attempt: int = 1,
         clearing: Iterable[rq.Operation] = (),
+        *,
+        had_backoff: bool = False,
     ) -> None:
         self._deliveries = deliveries
         self._queue = queue = deliveries.queue
         self._item = item
         self._count = f"claims/{item}.attempts"
+        self._had_backoff = had_backoff
         self.attempt: Final = attempt
         self.is_limited: Final = deliveries.max_attempts < math.inf
         count = rq.Create(queue / self._count, b"%d" % attempt, (), CreateMode.PERSISTENT, 0)
@@ -204,12 +263,17 @@ class Delivery:
         await self.take_back(claim)
 
     async def take_back(self, claim: Created) -> None:
-        """Restore the attempt count, as if the item had not been delivered."""
+        """Restore the attempt count, as if the item had not been delivered. A retry gets a backoff
+        record again, and a suspect stays a suspect."""
         queue = self._queue
         guard = rq.Guard(claim.path, claim.stat.mzxid)
         delete = rq.Delete(queue / self._count, -1)
         if self.attempt > 1:
-            await queue.create(self._count, b"%d" % (self.attempt - 1), before=(guard, delete))
+            before: list[rq.Operation] = [guard, delete]
+            if self._had_backoff:
+                record = queue / f"claims/{self._item}.after0"
+                before.append(rq.Create(record, b"", (), CreateMode.PERSISTENT, 0))
+            await queue.create(self._count, b"%d" % (self.attempt - 1), before=before)
         else:
             await queue.client.returning().add(guard).add(delete).commit(math.inf)
 
@@ -223,14 +287,18 @@ class Delivery:
                 raise
         return await remove(())
 
-    async def fail(self, node: Node, now_ms: int, release: tuple[rq.Operation, ...]) -> bool:
+    async def fail(self, node: Node, now_ms: int, release: tuple[rq.Operation, ...]) -> None:
         """Record a backoff or a dead letter, in one transaction with ``release``, which ends the
-        claim. If neither applies, commit nothing and return False."""
+        claim."""
         policy, item = self._deliveries, self._item
         if self.attempt >= policy.max_attempts:
             await self.settle(lambda more: policy.give_up(item, node, self.attempt, release + more))
         elif backoff_ms := policy.backoff_ms(self.attempt):
             await self._queue.create(f"claims/{item}.after{now_ms + backoff_ms}", before=release)
         else:
-            return False
-        return True
+            await self.put_back(release)
+
+    async def put_back(self, release: tuple[rq.Operation, ...]) -> None:
+        """Commit ``release``, which ends the claim, and record that the consumer did not crash.
+        The attempt counts, and the item is due at once in its place."""
+        await self._queue.create(f"claims/{self._item}.after0", before=release)

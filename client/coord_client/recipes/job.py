@@ -243,13 +243,16 @@ class Job(Hold):
                     await self._delivery.take_back(self._claim)
                 else:
                     await self._delivery.interrupt(self._claim)
-        elif self._ending is _Ending.FAILED and is_same_session:
+        elif self._ending <= _Ending.FAILED and is_same_session:
             # Estimate the cluster's time from the claim's ctime, to save a request.
             now_ms = self._claim.stat.ctime_ms + self._client.clock_ms() - self._claimed_at_ms
             with contextlib.suppress(CoordError):
                 release = (self.guard(), rq.Delete(self.path, -1))
-                if await self._delivery.fail(self._item, now_ms, release):
-                    return
+                if self._ending is _Ending.FAILED:
+                    await self._delivery.fail(self._item, now_ms, release)
+                else:
+                    await self._delivery.put_back(release)
+                return
         await super()._release()
 
     async def __aexit__(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Generic, TypeVar
@@ -23,16 +24,21 @@ from coord.model.work_queues import (
 from coord_client._session.operations import Kind
 from coord_client._session.values import Created, Node
 from coord_client.recipes.claim_order import ClaimOrder, Overlapping
-from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
+from coord_client.recipes.deliveries import Claims, Deliveries, Delivery, attempts_of
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.hold import Hold, outcome_of
 from coord_client.recipes.repair import report_stray
+from coord_client.recipes.retry_order import Retry, RetryOrder, is_new, retries_of
+from coord_client.recipes.suspects import SuspectGate, is_suspect
 
 J = TypeVar("J", bound=Hold)
 
 _BEFORE_ITEMS: Final = "!"
 """A name that sorts before all items. For a listing that begins after a name, the server keeps no
 view of the tree, which it would have to copy and the client would have to close."""
+_LOOKAHEAD: Final = 32
+"""The place of a retry depends on the first new item, so a search lists further pages to find it.
+It stops at this many available items, so that it does not list a whole backlog of delayed ones."""
 
 
 async def cluster_time_ms(queue: Directory) -> int:
@@ -58,65 +64,103 @@ class JobSearch(Generic[J]):
         self._deliveries = deliveries
         self._job_of = job_of
         self._order = ClaimOrder(queue.client.spread)
+        self._retry_order = RetryOrder(queue)
         self._taken = 0
-        """How many items were claimed or in a backoff when the claims were last listed."""
+        """How many items were claimed, in a backoff or suspects at the latest search."""
         self._time_ms = 0
         """The latest reading of the cluster's clock."""
         self._offset_ms = math.inf
         """How far the cluster's clock was ahead of the client's when last read, at most."""
+        self._reading_clock = asyncio.Lock()
+        """Lets concurrent searches share a reading of the clock, because each costs a write."""
 
-    async def wait_job(self) -> J:
-        """Claim an item, and wait for one if none is available."""
-        if isinstance(found := await self.take(), Hold):
+    async def wait_job(self, gate: SuspectGate | None = None) -> J:
+        """Claim an item, and wait for one if none is available. ``gate`` limits the suspects."""
+        if isinstance(found := await self.take(gate), Hold):
             return found
         with self._dir.watch(self._dir / "items", self._dir / "claims") as changed:
-            while not isinstance(found := await self.take(), Hold):
+            while True:
+                # Read this first: the gate may open after the search has skipped a suspect.
+                wait_s = gate.closed_s if gate and gate.closed_s else math.inf
+                if isinstance(found := await self.take(gate), Hold):
+                    return found
+                if found is not None:
+                    wait_s = min(wait_s, self._wait_s(found))
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if found is None else self._wait_s(found)):
+                    async with asyncio.timeout(None if wait_s == math.inf else wait_s):
                         await changed()
                 await self._order.wait_turn(partial(changed, self._dir / "items"))
-            return found
 
-    async def take(self) -> J | int | None:
+    async def take(self, gate: SuspectGate | None = None) -> J | int | None:
         """Claim an available item, or return the next due time (cluster clock, ms), if any."""
         with self._order.search() as overlapping:
-            return await self._search(overlapping)
+            return await self._search(overlapping, gate)
 
-    async def _search(self, overlapping: Overlapping) -> J | int | None:
+    async def _search(self, overlapping: Overlapping, gate: SuspectGate | None) -> J | int | None:
         after = _BEFORE_ITEMS
         listed, (names, more) = await asyncio.gather(
             self._client.children(self._dir / "claims", timeout_s=math.inf), self._page(after)
         )
         claims = Claims(listed)
-        self._taken = len(claims.held) + len(claims.backoffs)
+        now_ms = await self._now_ms(claims)
+        retries, suspects = await self._failed_items(claims, now_ms, gate)
+        self._taken = len(claims.held) + len(claims.backoffs) + len(suspects)
+        skipped = claims.held | {it.name for it in retries}
+        claim = partial(self._claim, claims=claims, gate=gate)
         delayed: list[int] = []
         seen: set[str] = set()
+        available: list[str] = []
         while True:
             seen.update(names)
-            available: list[str] = []
             for name in names:
                 if name <= after:
                     continue
                 after = name
                 if (item := ITEM.fullmatch(name)) is None:
                     report_stray(self._client, self._dir / f"items/{name}")
-                elif name in claims.held:
+                elif name in skipped:
                     continue
                 elif not await self._is_due(due_ms := int(item["due"] or 0)):
                     delayed.append(due_ms)
                     after = f"{item['priority']}-now"  # Skip this priority's later delayed items.
-                elif not await self._is_due(due_ms := claims.backoffs.get(name, 0)):
+                elif (due_ms := claims.backoffs.get(name, 0)) > now_ms:
                     delayed.append(due_ms)
-                else:
+                elif not (name in suspects and gate and gate.closed_s):
                     available.append(name)
-            claim = partial(self._claim, claims=claims)
-            if job := await self._order.claim_any(available, overlapping, claim):
-                return job
+            is_enough = len(available) >= _LOOKAHEAD or any(is_new(it, claims) for it in available)
+            if is_enough or not (retries and more):
+                ordered = await self._retry_order.merge(available, retries, claims)
+                if not more:
+                    ordered += (it.name for it in retries)
+                if gate:
+                    ordered = gate.select(ordered, suspects)
+                if job := await self._order.claim_any(ordered, overlapping, claim):
+                    return job
+                available = []
             if not more:
                 break
             names, more = await self._page(after)
         await self._deliveries.remove_orphans(claims, seen)
         return min(delayed, default=None)
+
+    async def _now_ms(self, claims: Claims) -> int:
+        """Return a reading of the cluster's clock that shows which backoffs have ended."""
+        ends_ms = (it for it in claims.backoffs.values() if it > self._time_ms)
+        await self._is_due(min(ends_ms, default=0))
+        return self._time_ms
+
+    async def _failed_items(
+        self, claims: Claims, now_ms: int, gate: SuspectGate | None
+    ) -> tuple[deque[Retry], dict[str, int]]:
+        """Return the due items that have lost their place, and the attempts of each suspect.
+        Without a gate, no item counts as a suspect."""
+        failed = [it for it, end_ms in claims.backoffs.items() if 0 < end_ms <= now_ms]
+        crashed = claims.records.keys() - claims.backoffs.keys() - claims.held if gate else set()
+        counts = await self._deliveries.counts([*failed, *crashed], claims)
+        attempts = {it: attempts_of(counts[it]) for it in crashed if it in counts}
+        limit = self._deliveries.max_attempts
+        suspects = {it: used for it, used in attempts.items() if is_suspect(used, limit)}
+        return retries_of(counts, claims, suspects), suspects
 
     async def _page(self, after: str) -> tuple[list[str], bool]:
         # A session-level read is fresh enough, because it follows a linearizable read of the
@@ -127,11 +171,18 @@ class JobSearch(Generic[J]):
         names, _, more, _ = (await self._client.submit(request, Kind.READ)).body
         return names, more
 
-    async def _claim(self, name: str, claims: Claims) -> J | None:
-        """Claim an item, or return None if it has become a dead letter instead. Raises
-        CompareError, NodeExistsError or NoNodeError if another consumer was faster."""
+    async def _claim(self, name: str, claims: Claims, gate: SuspectGate | None) -> J | None:
+        """Claim an item. Return None if it has become a dead letter instead, or is a suspect that
+        must wait. Raises CompareError, NodeExistsError or NoNodeError if another consumer was
+        faster."""
         if (delivery := await self._deliveries.next_of(name, claims)) is None:
             return None
+        has_crashed = name in claims.records and name not in claims.backoffs
+        if gate and has_crashed and is_suspect(delivery.attempt - 1, self._deliveries.max_attempts):
+            return await gate.admit(partial(self._deliver, name, delivery))
+        return await self._deliver(name, delivery)
+
+    async def _deliver(self, name: str, delivery: Delivery) -> J:
         claiming = self._dir.ephemeral(
             f"claims/{name}", before=delivery.operations, undo=delivery.take_back
         )
@@ -155,9 +206,11 @@ class JobSearch(Generic[J]):
 
     async def _is_due(self, due_ms: int) -> bool:
         if due_ms > self._time_ms and self._wait_s(due_ms) == 0:
-            sent_ms = self._client.clock_ms()
-            self._time_ms = await cluster_time_ms(self._dir)
-            self._offset_ms = self._time_ms - sent_ms
+            async with self._reading_clock:
+                if due_ms > self._time_ms and self._wait_s(due_ms) == 0:
+                    sent_ms = self._client.clock_ms()
+                    self._time_ms = await cluster_time_ms(self._dir)
+                    self._offset_ms = self._time_ms - sent_ms
         return due_ms <= self._time_ms
 
     def _wait_s(self, due_ms: int) -> float:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, Protocol
 
@@ -20,15 +19,14 @@ from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import WrongFunctionError
 from coord_client.recipes.sequence import first_of
 from coord_client.recipes.supervision import drain
+from coord_client.recipes.suspects import SuspectGate
 
 CONCURRENCY_MAX: Final = 4_096
 """A session is limited in its znodes and requests, and each running job needs some of both."""
 
 
 class _Queue(Protocol):
-    def get(self) -> Awaitable[Job]: ...
-
-    def get_nowait(self, timeout_s: float) -> Awaitable[Job | None]: ...
+    def claim(self, gate: SuspectGate, *, waits: bool) -> Awaitable[Job | None]: ...
 
 
 class QueueWorkers:
@@ -53,6 +51,7 @@ class QueueWorkers:
         self._drain_s = checked_seconds("drain_s", drain_s, 0)
         self._running: dict[asyncio.Task[None], Job] = {}
         self._has_waiter = self._has_warned = False
+        self._gate = SuspectGate(client.clock_ms)
         self._parked = 0
         self._wakeups = asyncio.Semaphore(0)
 
@@ -86,6 +85,7 @@ class QueueWorkers:
             await asyncio.wait([task])
             task.result()
             await job.work.wait_over()  # An abandoned executor call still counts as a running job.
+            self._gate.leave(job)
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         mark_retrieved(task)
@@ -124,15 +124,15 @@ class QueueWorkers:
             await self._client.back_off(failures)
         return None
 
-    async def _claim(self) -> Job:
+    async def _claim(self) -> Job | None:
         while self._has_waiter:
-            if job := await self._queue.get_nowait(math.inf):
+            if job := await self._queue.claim(self._gate, waits=False):
                 return job
             if self._has_waiter:
                 await self._park()
         self._has_waiter = True
         try:
-            return await self._queue.get()
+            return await self._queue.claim(self._gate, waits=True)
         finally:
             self._has_waiter = False
 

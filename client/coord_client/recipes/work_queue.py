@@ -3,7 +3,8 @@
 An item is a persistent znode in ``items``, named so that the items to deliver first sort first.
 A consumer can therefore stop listing once it has claimed one. The claim is an ephemeral znode of
 the same name in ``claims``. ``job_search.py`` finds and claims items, and ``deliveries.py``
-describes how failures are recorded.
+describes how failures are recorded. ``retry_order.py`` and ``suspects.py`` keep failing items from
+harming the others.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from coord_client.recipes.job_search import JobSearch
 from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.queue_workers import QueueWorkers
 from coord_client.recipes.supervision import logging_stop_errors, supervise
+from coord_client.recipes.suspects import SuspectGate
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999
@@ -57,7 +59,9 @@ class WorkQueue:
     :param max_attempts: After how many failed deliveries an item becomes a dead letter. None means
         no limit. Thousands of failed items slow :meth:`get` down.
     :param backoff_s: How many seconds a failed job waits. The wait doubles with each failure, up to
-        a minute or this value, whichever is longer.
+        a minute or this value, whichever is longer. A job's first retry keeps its place. Later
+        ones go behind the jobs of their priority that were due when the wait ended. With 0, a
+        failed job always keeps its place.
     """
 
     KIND = WORK_QUEUE
@@ -168,6 +172,12 @@ class WorkQueue:
         waits for them, and returns their jobs without using up an attempt. It also returns the job
         of a handler that has seen a request to stop, on its own hold or another.
 
+        A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
+        third or a later one, or its last, is then a *suspect*. The call runs one suspect at a time
+        beside its other jobs, that with the fewest attempts first, so that a job that kills its
+        worker does not use up the attempts of the others. A suspect that has run for a minute
+        holds up no other.
+
         During an outage, the acknowledgement waits for as long as the job is held. After a
         shutdown has begun, it waits at most the client's ``request_timeout_s``.
 
@@ -221,6 +231,19 @@ class WorkQueue:
             async with self._dir.timeout("get from", timeout_s):
                 await self._client.admit()
                 found = await self._dir.run(self._search.take)
+        if not isinstance(found, Job):
+            return None
+        found.begin_work()
+        return found
+
+    async def claim(self, gate: SuspectGate, *, waits: bool) -> Job | None:
+        """Take an item for a ``run_forever``. Unless it ``waits``, return None if there is none.
+
+        :meta private:
+        """
+        await self._client.admit()
+        search = self._search.wait_job if waits else self._search.take
+        found = await self._dir.run(partial(search, gate))
         if not isinstance(found, Job):
             return None
         found.begin_work()
