@@ -99,16 +99,9 @@ if TYPE_CHECKING:
     from coord_client.recipes import DeadLetter, Holder
 else:
     _LAZY = {
-        "coord_client.caches": [
-            "CachedNode", "CacheUpdate", "ChildrenCache", "LiveConfig", "NodeCache", "Snapshot",
-            "TreeCache",
-        ],
-        "coord_client.discovery": ["Catalog", "Instance", "Service", "ServiceState", "ServiceView"],
-        "coord_client.recipes": [
-            "Barrier", "Counter", "DeadLetter", "DoubleBarrier", "Group", "Holder",
-            "LeaderElection", "Lock", "MultiLock", "Partitioner", "ReadWriteLock", "Scheduler",
-            "Semaphore", "WorkQueue",
-        ],
+        "coord_client.caches": ["CachedNode", "CacheUpdate", "Snapshot"],
+        "coord_client.discovery": ["Instance", "ServiceState"],
+        "coord_client.recipes": ["DeadLetter", "Holder"],
         "coord_client._blocking.caches": [
             "SyncChanges", "SyncChildrenCache", "SyncLiveConfig", "SyncNodeCache", "SyncTreeCache",
         ],

@@ -23,7 +23,7 @@ from coord.agent.tasks import MissingFileError, connection_environment
 from coord.model.errors import ConfigError
 from coord.model.user_input import parse_duration_s
 from coord_client._holds.work import finish
-from coord_client.recipes.sequence import first_of
+from coord_client.recipes.hold import first_of
 
 if TYPE_CHECKING:
     from coord.agent.tasks import Report

@@ -22,7 +22,8 @@ from coord_client import Client, connect
 from coord_client._network import transport
 from coord_client._network.hosts import Host
 from coord_client._network.resolver import Resolver
-from coord_client._session.connection import boot_clock_ms, random_spread
+from coord_client._network.transport import random_spread
+from coord_client._session.connection import boot_clock_ms
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from coord.model.errors import OperationTimeoutError
 from coord_client import Client, Hold, Lock
 from coord_client._network.hosts import Host
-from coord_client._session.connection import Link
+from coord_client._network.transport import Link
 from coord_client._session.settings import SessionSettings
 from tests.support.client.helpers import LOCK_ACLS, settle
 from tests.support.client.memory_cluster import Connection, MemoryCluster

@@ -70,7 +70,7 @@ import coord_client.sync
 for module in coord_client, coord_client.sync:
     assert set(module.__all__) <= set(dir(module))
     assert not hasattr(module, "absent")
-assert coord_client.caches.config.LiveConfig is coord_client.sync.LiveConfig
+assert coord_client.caches.Snapshot is coord_client.sync.Snapshot
 hints = typing.get_type_hints(coord_client.sync.SyncClient.lock)
 assert coord_client.sync.SyncJob
 

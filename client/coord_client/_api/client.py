@@ -66,6 +66,7 @@ from coord_client._holds.work import STOP_TIMEOUT_S, WorkTable
 from coord_client._network.auth_source import AuthSource
 from coord_client._network.hosts import Rotation, join_hosts, parse_connect_string, shuffled
 from coord_client._network.retry import backoff_ms
+from coord_client._network.transport import Dial, TcpDialer, random_spread
 from coord_client._runtime.forks import check_not_forked, fork_count
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.loops import (
@@ -77,13 +78,7 @@ from coord_client._runtime.loops import (
 )
 from coord_client._runtime.statements import ASYNC_ONLY, enterable
 from coord_client._runtime.threads import mark_retrieved
-from coord_client._session.connection import (
-    Connector,
-    Dial,
-    TcpDialer,
-    boot_clock_ms,
-    random_spread,
-)
+from coord_client._session.connection import Connector, boot_clock_ms
 from coord_client._session.credentials import (
     RotatingCredentials,
     checked_credential,

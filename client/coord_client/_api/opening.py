@@ -14,7 +14,7 @@ from coord.model.limits import SESSION_TIMEOUT_MS, TAKEOVER_MS_MAX
 from coord_client._api.client import REQUEST_TIMEOUT_S, Client
 from coord_client._holds.work import STOP_TIMEOUT_S
 from coord_client._network.hosts import DEFAULT_HOSTS, parse_connect_string
-from coord_client._session.connection import TcpDialer
+from coord_client._network.transport import TcpDialer
 from coord_client._session.settings import SessionSettings
 
 _TAKEOVER_S_MIN: Final = 0.1

@@ -15,8 +15,6 @@ from coord_client._blocking.work_threads import WorkThreads, serve
 from coord_client._runtime.log import repr_like
 from coord_client.recipes import RunRecord, ScheduledRun, Scheduler
 
-_THREAD_NAME: Final = "coord-scheduled-run"
-
 
 class SyncScheduledRun(SyncHold):
     """A hold on one run of a scheduled job."""
@@ -52,12 +50,14 @@ class SyncScheduler(Cancellable):
         connection or a full quota. It raises all others, such as NoAuthError and ForeignPathError.
         """
         check_function("work", work)
+        threads = WorkThreads(self._client, "coord-scheduled-run")
 
-        async def schedule(threads: WorkThreads) -> None:
-            await self._inner.run_forever(partial(self._on_thread, threads, work))
+        async def on_thread(run: ScheduledRun) -> None:
+            run.work.place = f"thread {threads.name}"
+            await threads.call(work, SyncScheduledRun(self._background, run))
 
         with self._call() as call:
-            serve(self._background, call, WorkThreads(self._client, _THREAD_NAME), schedule)
+            serve(self._background, call, threads, partial(self._inner.run_forever, on_thread))
 
     def history(self, timeout_s: float | None = None) -> list[RunRecord]:
         """Return the recorded runs of all processes, oldest first."""
@@ -69,9 +69,3 @@ class SyncScheduler(Cancellable):
         See :meth:`coord_client.Scheduler.run_now`.
         """
         return self._wait(partial(self._inner.run_now, timeout_s))
-
-    async def _on_thread(
-        self, threads: WorkThreads, work: Callable[[SyncScheduledRun], object], run: ScheduledRun
-    ) -> None:
-        run.work.place = f"thread {_THREAD_NAME}"
-        await threads.call(work, SyncScheduledRun(self._background, run))

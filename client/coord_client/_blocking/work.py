@@ -30,12 +30,11 @@ from coord_client._session.session import ConnectionState
 from coord_client.recipes import Barrier, DoubleBarrier
 from coord_client.recipes.batches import checked_batch
 from coord_client.recipes.counter import Counter
-from coord_client.recipes.hold import Hold
+from coord_client.recipes.hold import Hold, first_of
 from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import call_work
 from coord_client.recipes.partitioner import Partition, Partitioner, checked_names
 from coord_client.recipes.queue_workers import QueueWorkers
-from coord_client.recipes.sequence import first_of
 from coord_client.recipes.work_queue import PRIORITY, WorkQueue
 
 
@@ -293,7 +292,7 @@ class SyncWorkQueue(Cancellable):
 
         workers = QueueWorkers(self._client, self._inner, handle, concurrency, drain_s)
         with self._call() as call:
-            serve(self._background, call, threads, lambda _: workers.run())
+            serve(self._background, call, threads, workers.run)
 
     def get(self, timeout_s: float | None = None) -> SyncJob:
         """Block until an item is available, and return its job: ``with queue.get() as job``.

@@ -84,17 +84,14 @@ class WorkThreads:
 
 
 def serve(
-    background: Background,
-    call: Call,
-    threads: WorkThreads,
-    recipe: Callable[[WorkThreads], Awaitable[None]],
+    background: Background, call: Call, threads: WorkThreads, recipe: Callable[[], Awaitable[None]]
 ) -> None:
-    """Block until ``recipe(threads)`` has ended. Cancelling ``call``, or a signal, cancels it."""
+    """Block until ``recipe()`` has ended. Cancelling ``call``, or a signal, cancels it."""
     started: list[asyncio.Task[None]] = []
 
     async def run_recipe() -> None:
         with contextlib.closing(threads):
-            await recipe(threads)
+            await recipe()
 
     async def run() -> None:
         started.append(asyncio.create_task(run_recipe()))

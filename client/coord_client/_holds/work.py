@@ -260,19 +260,11 @@ class Work:
         is_drained = self.is_draining and not self.is_held  # A drain puts the cancellation off.
         return is_drained or task.cancelled() or task.cancelling() > self.cancellations
 
-    def note_cancellation(self) -> None:
-        self.cancelled_at = (
-            min(self.cancelled_at, time.monotonic()) if self.is_cancelled else math.inf
-        )
-
-    def is_awaited_in_vain(self) -> bool:
-        """Whether the caller does this work in AnyIO's pool, and the owner has stayed cancelled
-        for ``_NOTICE_S``. From AnyIO 4.17, a cancelled task waits for such a thread."""
-        owners = (it.owner for it in _enclosing.get())
-        if not (is_anyio(threading.current_thread()) and self.owner in owners):
-            return False
-        self.note_cancellation()
-        return time.monotonic() >= self.cancelled_at + _NOTICE_S
+    def note_cancellation(self) -> bool:
+        """Update ``cancelled_at``, and return ``is_cancelled``."""
+        is_cancelled = self.is_cancelled
+        self.cancelled_at = min(self.cancelled_at, time.monotonic()) if is_cancelled else math.inf
+        return is_cancelled
 
     def note_stop_seen(self) -> None:
         """Record that the caller has learnt of the request to stop this work. A job or run in which
@@ -534,13 +526,15 @@ class WorkTable:
         It is if a signal or an enclosing recipe has caused it. Any other may come from a timeout
         inside the block, and counts only if the block cannot end otherwise.
         """
-        if not work.is_cancelled:
-            work.cancelled_at = math.inf
+        if not work.note_cancellation():
             return False
         by_recipe = (it.is_cancelled_by_recipe and it.owner is not None for it in work.supervisors)
         if self.has_signal() or is_ended_by_ctrl_c() or any(by_recipe):
             return True
-        if not work.is_awaited_in_vain():
+        # From AnyIO 4.17, a cancelled task waits for its thread.
+        owners = (it.owner for it in _enclosing.get())
+        is_awaited = is_anyio(threading.current_thread()) and work.owner in owners
+        if not is_awaited or time.monotonic() < work.cancelled_at + _NOTICE_S:
             return False
         work.has_seen_stop = True  # Before the warning, because a log handler may ask too.
         text = "stopping the work for %s, because its task has stayed cancelled for %g s"
@@ -550,10 +544,8 @@ class WorkTable:
     def note_cancellations(self) -> bool:
         """Time the owners' cancellations, for threads that read ``is_held`` only now and then.
         Return whether any owner of a hold is cancelled."""
-        plain = [it for it in self._holds if it.is_held and not it.is_supervised]
-        for work in plain:
-            work.note_cancellation()
-        return any(it.cancelled_at < math.inf for it in plain)
+        plain = (it for it in self._holds if it.is_held and not it.is_supervised)
+        return sum(map(Work.note_cancellation, plain)) > 0
 
     def expect_end(self, work: Work) -> None:
         if work.owner is not None:

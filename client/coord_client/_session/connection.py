@@ -18,29 +18,14 @@ from coord_client._network.hosts import Host, Rotation, shuffled
 from coord_client._network.survey import survey_hosts
 from coord_client._network.transport import (
     DIAL_ERRORS,
-    DIAL_S,
     Dial,
     Link,
     TcpDialer,
-    random_spread,
     reason_of,
 )
 from coord_client._runtime.log import log, outage_log
 from coord_client._session.operations import NEVER_MS
 from coord_client._session.session import NO_FAILURES, ConnectionState, Session
-
-__all__ = [
-    "DIAL_S",
-    "TIMER_MAX_S",
-    "Connector",
-    "Dial",
-    "Link",
-    "Observer",
-    "TcpDialer",
-    "boot_clock_ms",
-    "random_spread",
-]
-
 
 TIMER_MAX_S: Final = 0.5
 """The longest sleep between checks of a deadline, because loop timers stop in system suspend."""

@@ -25,9 +25,9 @@ from coord_client._api.arguments import check_async_client, checked_acl, checked
 from coord_client._api.client import Client
 from coord_client._runtime.statements import time_limit
 from coord_client._session.values import Created
-from coord_client.recipes.hold import outcome_of
+from coord_client.recipes.hold import first_of, outcome_of
 from coord_client.recipes.repair import pause_before_repair
-from coord_client.recipes.sequence import claim, first_of, steps_of
+from coord_client.recipes.sequence import claim, steps_of
 
 T = TypeVar("T")
 

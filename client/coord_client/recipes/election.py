@@ -97,8 +97,7 @@ class LeaderElection(Lock):
 
     async def leader(self, timeout_s: float | None = None) -> str | None:
         """Return the leader's identity, or None if there is no leader."""
-        # A subclass's holder() might not accept timeout_s, so pass it only if given.
-        holder = await (self.holder() if timeout_s is None else self.holder(timeout_s))
+        holder = await self.holder(timeout_s)
         return None if holder is None else holder.data.decode()
 
     async def contenders(  # type: ignore[override]

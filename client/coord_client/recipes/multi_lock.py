@@ -12,9 +12,8 @@ from coord.model.requests import Guard
 from coord_client._api.arguments import checked_acl, checked_path
 from coord_client._api.client import Client
 from coord_client._runtime.log import repr_of
-from coord_client.recipes.hold import Held, Hold
+from coord_client.recipes.hold import Held, Hold, first_of
 from coord_client.recipes.lock import BaseLock, Lock
-from coord_client.recipes.sequence import first_of
 
 
 class MultiHold(Held):

@@ -15,9 +15,9 @@ from coord_client._network.retry import TEMPORARY_ERRORS
 from coord_client._runtime.log import log
 from coord_client._runtime.threads import mark_retrieved
 from coord_client.recipes.directory import checked_int
+from coord_client.recipes.hold import first_of
 from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import WrongFunctionError
-from coord_client.recipes.sequence import first_of
 from coord_client.recipes.supervision import drain
 from coord_client.recipes.suspects import SuspectGate
 

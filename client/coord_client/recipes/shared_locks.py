@@ -25,10 +25,10 @@ from coord_client._api.client import Client
 from coord_client._runtime.log import repr_of
 from coord_client._session.operations import Kind
 from coord_client._session.values import Created
-from coord_client.recipes.hold import Hold
+from coord_client.recipes.hold import Hold, first_of
 from coord_client.recipes.lock import BaseLock
 from coord_client.recipes.mistakes import NEEDS_SIDE, READ_WRITE_ADVICE, Advised
-from coord_client.recipes.sequence import QueueEntry, first_of, wait_session_end
+from coord_client.recipes.sequence import QueueEntry, wait_session_end
 
 _WATCHES_MAX: Final = 8
 """The most contenders that a waiter watches individually. With more, it watches their parent."""

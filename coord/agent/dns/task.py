@@ -34,7 +34,7 @@ from coord.model.errors import ConfigError
 from coord_client import Client, ConnectionState
 from coord_client.discovery import SERVICES_ROOT
 from coord_client.discovery.retention import RETAIN_S
-from coord_client.recipes.sequence import first_of
+from coord_client.recipes.hold import first_of
 
 PORT: Final = 8_600
 

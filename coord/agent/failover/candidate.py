@@ -21,7 +21,7 @@ from coord.model.recipes import HOLDER
 from coord_client import ConnectionState
 from coord_client._holds.work import finish
 from coord_client.recipes import LeaderElection
-from coord_client.recipes.sequence import first_of
+from coord_client.recipes.hold import first_of
 
 if TYPE_CHECKING:
     from coord.agent.failover.commands import Commands

@@ -14,7 +14,7 @@ from coord.model.paths import join
 from coord.model.recipes import queue_of
 from coord_client._session.values import Created
 from coord_client.recipes import Hold, LeaderElection
-from coord_client.recipes.sequence import first_of
+from coord_client.recipes.hold import first_of
 
 if TYPE_CHECKING:
     from coord_client import Client

@@ -109,7 +109,8 @@ def _mode(*, ephemeral: bool, sequential: bool, container: bool, ttl_s: float | 
 
 async def _keep(client: Client, created: Created) -> bool:
     """Keep an ephemeral znode until a stop signal. Return False if its session ends first."""
-    from coord_client.recipes.sequence import first_of, wait_session_end
+    from coord_client.recipes.hold import first_of
+    from coord_client.recipes.sequence import wait_session_end
 
     output.note("the znode exists until this command exits; press Ctrl-C to delete it")
     owner = created.stat.ephemeral_owner

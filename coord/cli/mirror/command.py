@@ -33,7 +33,7 @@ from coord.model.errors import (
     StorageError,
 )
 from coord_client import Client, TreeCache
-from coord_client.recipes.sequence import first_of
+from coord_client.recipes.hold import first_of
 
 STDERR: Final = 2
 

@@ -12,7 +12,7 @@ from coord.model import errors
 from coord.model.znode import CreateMode
 from coord_client._api.client import Client
 from coord_client._network.hosts import Host
-from coord_client._session.connection import Link, TcpDialer
+from coord_client._network.transport import Link, TcpDialer
 from coord_client._session.settings import SessionSettings
 from jepsen_lite.clients import store
 from jepsen_lite.clients.calls import RecordedSession

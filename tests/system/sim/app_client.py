@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from coord.model.errors import ProtocolError
 from coord_client._api.client import Client
 from coord_client._network.hosts import Host
-from coord_client._session.connection import Link
+from coord_client._network.transport import Link
 from coord_client._session.settings import SessionSettings
 from tests.system.sim.clients import HURRY_MS, PORT
 from tests.system.sim.engine.network import End, Network

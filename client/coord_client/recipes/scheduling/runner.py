@@ -34,7 +34,7 @@ from coord_client._network.retry import TEMPORARY_ERRORS
 from coord_client._session.session import ConnectionState
 from coord_client._session.values import Created
 from coord_client.recipes.directory import Directory
-from coord_client.recipes.hold import Hold, release_on_exit
+from coord_client.recipes.hold import Hold
 from coord_client.recipes.scheduling import store
 from coord_client.recipes.scheduling.backoff import Backoff, window_s
 from coord_client.recipes.scheduling.clock import CheckedClock
@@ -220,12 +220,10 @@ class Runner:
         self._client.work.adopt(work, self)
 
     async def _wind_down(self, following: asyncio.Task[None]) -> None:
-        async def stop_between_claims() -> None:
-            async with self._claiming:
-                following.cancel()
-
         try:
-            await release_on_exit(self._client, stop_between_claims())
+            with contextlib.suppress(TimeoutError):  # Stop between two claims, if possible.
+                async with asyncio.timeout(self._client.cleanup_wait_s), self._claiming:
+                    following.cancel()
         finally:
             following.cancel()
             await drain(self._jobs, self._settings.drain_s, lambda task, _: task.cancel())
@@ -465,7 +463,8 @@ class Runner:
             # The client owns this task, so that saving continues if the runner stops in an outage.
             with contextlib.suppress(CoordError):
                 saving = self._client.spawn(self._save(run, hold), "coord-cron-result")
-                await finish(asyncio.create_task(release_on_exit(self._client, _wait(saving))))
+                wait = asyncio.wait([saving], timeout=self._client.cleanup_wait_s)
+                await finish(asyncio.create_task(wait))
 
     async def _execute(
         self, settings: JobSettings, claim: RunRecord, hold: ScheduledRun
@@ -563,8 +562,3 @@ def _after_calls(work: Work, callback: Callable[[], None]) -> None:
         running[0].add_done_callback(lambda _: _after_calls(work, callback))
     else:
         callback()
-
-
-async def _wait(task: asyncio.Task[None]) -> None:
-    """Wait for ``task`` without cancelling it if the caller is cancelled."""
-    _ = await asyncio.wait([task])
