@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord.testing import Cluster
-from coord_client import LeaderElection, Lock, Partitioner, Scheduler, WorkQueue, sync
+from coord_client import Client, LeaderElection, Lock, Partitioner, Scheduler, WorkQueue, sync
 from tests.support.client.helpers import client_of, until
 from tests.support.client.virtual import in_virtual_time
 from tests.support.polling import HANG_AFTER_S, wait_until
@@ -75,6 +75,32 @@ async def test_work_is_cancelled_once_and_saves_its_checkpoint(cluster, recipe, 
     assert "/saved" in cluster.nodes
 
 
+@pytest.mark.parametrize("how", ["cancel", "close"])
+@pytest.mark.parametrize("watched", ["own", "inner"])
+@pytest.mark.parametrize("recipe", RECIPES)
+@in_virtual_time
+async def test_work_that_waits_for_a_hold_saves_its_checkpoint(cluster, recipe, watched, how):
+    """The cleanup also takes a lock, which the closing client must not cancel."""
+    began = asyncio.Event()
+
+    async def work(hold):
+        try:
+            async with Lock(client, "/inner") as inner:
+                began.set()
+                await (hold if watched == "own" else inner).wait_lost()
+        finally:
+            async with Lock(client, "/cleanup"):
+                await asyncio.sleep(2)
+                await client.transaction().add(hold.guard()).create("/saved").commit()
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, recipe, work, drain_s=1))
+        await began.wait()
+        await client.close() if how == "close" else task.cancel()
+        await asyncio.wait([task])
+    assert "/saved" in cluster.nodes
+
+
 @pytest.mark.parametrize(("how", "is_done"), [("cancel", True), ("close", False)])
 @pytest.mark.parametrize("recipe", DRAINING)
 @in_virtual_time
@@ -114,7 +140,7 @@ async def test_a_drain_ends_when_a_lock_inside_the_work_is_told_to_stop(cluster,
         assert (await asyncio.wait([task], timeout=0.5))[0]
 
 
-@pytest.mark.parametrize("leadership", ["kept", "lost", "lost in the drain"])
+@pytest.mark.parametrize("leadership", ["kept", "lost", "lost in the drain", "released"])
 @pytest.mark.parametrize("recipe", DRAINING)
 @in_virtual_time
 async def test_a_recipe_in_a_leaders_function_drains_only_while_it_leads(
@@ -130,18 +156,64 @@ async def test_a_recipe_in_a_leaders_function_drains_only_while_it_leads(
             ended.set()
 
     async with client_of(cluster) as client:
-        election = LeaderElection(client, "/leader", "me")
-        task = asyncio.create_task(election.run(lambda _: serve(client, recipe, work, 60)))
+        holds, election = [], LeaderElection(client, "/leader", "me")
+        lead = election.run(lambda it: holds.append(it) or serve(client, recipe, work, 60))
+        task = asyncio.create_task(lead)
         await began.wait()
-        if leadership != "lost":
+        if leadership in {"kept", "lost in the drain"}:
             task.cancel()
             await asyncio.sleep(1)
         if leadership != "kept":
-            cluster.remove("/leader/holder")
+            if leadership == "released":
+                await holds[0].release()
+            else:
+                cluster.remove("/leader/holder")
             await asyncio.wait_for(ended.wait(), 0.5)
             task.cancel()
         await asyncio.wait([task])
     assert await counts_as_done(cluster, recipe) == (leadership == "kept")
+
+
+@pytest.mark.parametrize("recipe", DRAINING)
+@in_virtual_time
+async def test_work_whose_own_thread_sees_the_leader_stop_is_not_done(cluster, recipe):
+    """Such a thread does not inherit the context that tells which job it works for."""
+    began, clock_ms = asyncio.Event(), asyncio.get_running_loop().now_ms
+
+    async def work(leadership):
+        began.set()
+        with ThreadPoolExecutor() as pool:
+            while pool.submit(lambda: leadership.remaining_s).result():
+                await asyncio.sleep(0.001)
+
+    async with Client(cluster.connect_string, dial=cluster.dial, clock_ms=clock_ms) as client:
+        election = LeaderElection(client, "/leader", "me")
+        lead = election.run(lambda it: serve(client, recipe, lambda _: work(it), 60))
+        task = asyncio.create_task(lead)
+        await began.wait()
+        task.cancel()
+        await asyncio.wait([task])
+    assert not await counts_as_done(cluster, recipe)
+
+
+@in_virtual_time
+async def test_a_run_that_has_survived_a_cancellation_succeeds_in_the_drain(cluster):
+    """Before Python 3.13, a failed TaskGroup leaves its task's count of cancellations raised."""
+    began = asyncio.Event()
+
+    async def work(_):
+        asyncio.current_task().cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        began.set()
+        await asyncio.sleep(0.5)
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, "scheduler", work, 60))
+        await began.wait()
+        task.cancel()
+        await asyncio.wait([task])
+    assert await counts_as_done(cluster, "scheduler")
 
 
 @in_virtual_time

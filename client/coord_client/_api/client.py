@@ -1271,8 +1271,7 @@ class Client:
 
         :meta private:
         """
-        if self.work.note_cancellations():
-            self.on_state_change(self.state)  # A cancellation may end a ``wait_lost``.
+        self.work.note_cancellations()
 
     def on_attached(self) -> None:
         """Renew the watches on a new connection."""

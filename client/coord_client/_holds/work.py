@@ -64,7 +64,7 @@ from coord_client._holds.executors import (
     sole_caller,
 )
 from coord_client._runtime.log import log
-from coord_client._runtime.loops import is_ended_by_ctrl_c
+from coord_client._runtime.loops import is_ended_by_ctrl_c, running_loop
 
 T = TypeVar("T")
 Owner = asyncio.Task[Any] | threading.Thread | None
@@ -166,10 +166,6 @@ class Drain:
     has_stopped_part: bool = False
     """Whether a hold inside the work has been told to stop since the drain began."""
 
-    @property
-    def is_cut_short(self) -> bool:
-        return self.has_stopped_part or any(it.is_lost and not it.is_left for it in self.around)
-
 
 class Work:
     """The code that runs under one hold: its owner and the calls and threads that it starts.
@@ -177,8 +173,9 @@ class Work:
     An instance without a ``path``, such as that of a scheduler's runner, has no hold.
     """
 
-    def __init__(self, path: str = "") -> None:
+    def __init__(self, path: str = "", wake: Callable[[], None] = lambda: None) -> None:  # noqa: PLR0915
         self.path = self.subject = path
+        self.wake: Final = wake
         self.owner: Owner = None
         """The task or thread responsible for the work. None unless the work is in a WorkTable."""
         self.place = ""
@@ -208,6 +205,11 @@ class Work:
         """Whether a request to stop has reached the work, which may therefore have ended early."""
         self.drain: Drain | None = None
         """Set if a shutdown leaves it to the recipe when to tell the work to stop."""
+        self.ends_drains = False
+        """Whether the recipes inside must stop their work at once. The hold has ended under them,
+        or a thread that may belong to any of their jobs has seen a request to stop."""
+        self.stop_task: Callable[[], None] | None = None
+        """Set while a recipe runs the work in a task that it has not cancelled yet."""
         self.slow_at = math.inf
         """When to report that the work is slow to stop."""
         self.is_overdue = False
@@ -252,6 +254,13 @@ class Work:
         return self.drain is not None and self.drain.has_begun
 
     @property
+    def is_drain_cut_short(self) -> bool:
+        if (drain := self.drain) is None or not drain.has_begun:
+            return False
+        running = (it for it in drain.around if not it.is_left)
+        return drain.has_stopped_part or any(it.ends_drains for it in running)
+
+    @property
     def is_cancelled(self) -> bool:
         """Whether the owner task was cancelled. A cancellation that ``asyncio.timeout`` has undone
         does not count."""
@@ -270,6 +279,7 @@ class Work:
         """Record that the caller has learnt of the request to stop this work. A job or run in which
         that happens may end early too, unless it has made the request itself."""
         self.has_seen_stop = True
+        self.ends_drains |= self.owner is not None and not (running_loop() or _enclosing.get())
         for it in (*self.supervisors, *_enclosing.get()):
             if it.drain and (it.drain.has_begun or (self.owner and self in it.drain.around)):
                 it.has_seen_stop = True
@@ -541,11 +551,11 @@ class WorkTable:
         log.warning(text + " while a thread of AnyIO works for it", work.subject, _NOTICE_S)
         return True
 
-    def note_cancellations(self) -> bool:
-        """Time the owners' cancellations, for threads that read ``is_held`` only now and then.
-        Return whether any owner of a hold is cancelled."""
-        plain = (it for it in self._holds if it.is_held and not it.is_supervised)
-        return sum(map(Work.note_cancellation, plain)) > 0
+    def note_cancellations(self) -> None:
+        """Time the owners' cancellations, and have each ``wait_lost`` that they may end look."""
+        for work in self._holds:
+            if work.is_held and not work.is_supervised and work.note_cancellation():
+                work.wake()
 
     def expect_end(self, work: Work) -> None:
         if work.owner is not None:
@@ -774,8 +784,9 @@ class WorkTable:
         waited_s = _now() - self._closing_since
         is_late = waited_s >= min(_NOTICE_S, self.stop_timeout_s / 2)
         for work in self._counted():
-            is_stopping = work.is_left or work.is_cancelled
-            # A recipe is about to cancel its work, and a second cancellation would end the cleanup.
+            # A recipe cancels its own work, and a second cancellation would end the cleanup.
+            is_cleanup = work.cancellations > 0 and bool(work.supervisors)
+            is_stopping = work.is_left or work.is_cancelled or is_cleanup
             is_noticed = is_late or (self._is_interrupted and not work.supervisors)
             if not self.is_at_work(work):
                 self.leave(work, None, is_ordinary=False)

@@ -98,14 +98,7 @@ class QueueWorkers:
         finally:
             for job in self._running.values():
                 job.limit_ack()
-            await drain(self._running, self._drain_s, self._stop)
-
-    def _stop(self, _: object, job: Job) -> None:
-        if not (self._has_warned or job.is_settled or job.is_lost or job.work.is_left):
-            self._has_warned = True
-            text = "%r: stopping the running jobs, which may be delivered again; drain_s is %g s"
-            log.warning(text, self._queue, self._drain_s)
-        job.tell_to_stop()
+            await drain(self._running, self._drain_s, lambda _, job: job.tell_to_stop())
 
     async def _next_job(self) -> Job | None:
         """Claim a job, through any outage. Return None if the client closes."""
@@ -154,6 +147,15 @@ class QueueWorkers:
             raise  # Every job would fail, perhaps after its work has been done.
         except Exception as error:  # noqa: BLE001
             self._report(job, error, has_returned=has_returned)
+        finally:
+            self._warn_if_stopped(job)
+
+    def _warn_if_stopped(self, job: Job) -> None:
+        is_stopped = job.work.is_draining and job.work.has_seen_stop and not job.is_lost
+        if is_stopped and not self._has_warned:
+            self._has_warned = True
+            text = "%r: job %s was stopped; a shutdown lets jobs run for at most drain_s (%g s)"
+            log.warning(text, self._queue, job.id, self._drain_s)
 
     def _report(self, job: Job, error: Exception, *, has_returned: bool) -> None:
         is_ours = isinstance(error, CoordError)

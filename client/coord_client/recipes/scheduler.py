@@ -69,7 +69,7 @@ class Scheduler:
     :param drain_s: How long a graceful stop lets a run continue before telling it to stop. The
         client's ``stop_timeout_s`` begins after that. A run that outlasts ``drain_s`` counts as
         ``stopped`` however it ends. The drain ends early if a lock inside the run is told to stop,
-        which closing the client does at once, or if a hold around the scheduler is lost.
+        which closing the client does at once, or if a hold around the scheduler ends.
     :param keep: The number of history entries, at most 1,000.
     :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TypeVar
 
 from coord.model.errors import CoordError, MisuseError
 from coord_client._holds.work import finish, wait_despite_cancellation
 from coord_client._runtime.log import log
+from coord_client._runtime.loops import running_loop
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.mistakes import await_work
 
@@ -21,28 +23,27 @@ class StrayCancellationError(MisuseError):
     """Replaces the work's own CancelledError, which would look like the caller's cancellation."""
 
 
-async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Absorbs) -> None:
+async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Absorbs) -> bool:
     """Run ``work`` in a task until it ends, the hold ends or is revoked, or the caller is
-    cancelled. Then tell the work to stop, cancel it once, and wait for it even if cancelled."""
+    cancelled. Then tell the work to stop, cancel it once, and wait for it even if cancelled.
+    Return whether anyone has cancelled the task."""
     task = asyncio.create_task(await_work(work, hold))
-    stop = asyncio.create_task(hold.wait_stop())
-    is_stopping = True
+    told = asyncio.create_task(hold.wait_stop())
+    state, is_stopping = hold.work, True
+    state.stop_task = partial(_stop, hold, task, told)
     try:
-        await asyncio.wait([task, stop], return_when=asyncio.FIRST_COMPLETED)
-        # During a drain, work that the program has cancelled may have returned early.
-        is_stopping = not task.done() or (hold.work.is_draining and task.cancelling() > 0)
+        await asyncio.wait([task, told], return_when=asyncio.FIRST_COMPLETED)
+        is_stopping = not task.done() or state.is_cancelled_by_recipe or state.is_drain_cut_short
     finally:
-        # A program that cancels all tasks has already cancelled both.
-        is_cancelled = stop.cancelling() and task.cancelling()
-        stop.cancel()
+        if is_stopping:
+            hold.tell_to_stop()
+            state.is_cancelled_by_recipe = state.has_seen_stop = True
+        state.stop_task = None
+        told.cancel()
         try:
             if is_stopping:
-                # Tell first, because a cancelled task may wait for a thread that reads ``is_held``.
-                hold.tell_to_stop()
-                hold.work.is_cancelled_by_recipe = hold.work.has_seen_stop = True
-                if not is_cancelled:
-                    task.cancel()
-                await finish(asyncio.gather(task, stop, return_exceptions=True))
+                await finish(asyncio.gather(task, told, return_exceptions=True))
+            was_cancelled = task.cancelling() > 0
         finally:
             error = None if task.cancelled() else task.exception()
             if task.cancelled() and not (is_stopping or hold.is_revoked):
@@ -53,6 +54,18 @@ async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Ab
                     raise error
             finally:
                 del error, task  # A reference cycle would keep the work's variables in memory.
+    return was_cancelled
+
+
+def _stop(hold: Hold, task: asyncio.Task[None], told: asyncio.Task[None]) -> None:
+    """Revoke the hold and cancel its task in one step. Otherwise a task that waits for the hold
+    would begin its cleanup first, and a thread that a cancelled task awaits would go on."""
+    if running_loop() is not task.get_loop() or task.done() or task is asyncio.current_task():
+        return
+    hold.work.stop_task, hold.work.is_cancelled_by_recipe = None, True
+    hold.tell_to_stop()
+    if not (told.cancelling() and task.cancelling()):  # The program may have cancelled all tasks.
+        task.cancel()
 
 
 def logging_stop_errors(subject: str) -> Absorbs:
@@ -74,8 +87,8 @@ async def drain(
 ) -> None:
     """Wait for the tasks, even if cancelled, and ``stop`` those that outlast ``drain_s``.
 
-    A task's drain ends early if a hold inside its work is told to stop, or one around the recipe is
-    lost. This polls, because those holds may belong to a client on another thread.
+    A task's drain ends early if a hold inside its work is told to stop, or one around the recipe
+    ends. This polls, because those holds may belong to a client on another thread.
     """
     now, draining = asyncio.get_running_loop().time, dict(tasks)
     deadline = now() + drain_s
@@ -84,7 +97,7 @@ async def drain(
         for task, hold in draining.copy().items():
             assert hold.work.drain is not None
             hold.work.drain.has_begun = True
-            if not task.done() and (hold.work.drain.is_cut_short or now() >= deadline):
+            if not task.done() and (hold.work.is_drain_cut_short or now() >= deadline):
                 stop(task, draining.pop(task))
         return all(task.done() for task in tasks)
 

@@ -189,7 +189,7 @@ class WorkQueue:
             can start.
         :param drain_s: How many seconds a shutdown lets running jobs continue. The drain ends early
             for a job if a lock inside its handler is told to stop, which closing the client does at
-            once, and for all if a hold around this call is lost.
+            once, and for all if a hold around this call ends.
         """
         check_function("handler", handler, is_awaited=True)
 
@@ -201,7 +201,9 @@ class WorkQueue:
                 raise
 
         async def handle(job: Job) -> None:
-            await supervise(do, job, logging_stop_errors(f"job {job.id}"))
+            if await supervise(do, job, logging_stop_errors(f"job {job.id}")):
+                # The program may have cancelled the handler together with this call.
+                job.work.has_seen_stop |= job.work.is_draining
 
         await QueueWorkers(self._client, self, handle, concurrency, drain_s).run()
 
