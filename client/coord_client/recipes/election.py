@@ -32,7 +32,7 @@ from coord_client._runtime.statements import enterable
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import Holder, Lock
 from coord_client.recipes.sequence import claim, is_foreign_contender, wait_foreign_contenders_gone
-from coord_client.recipes.supervision import logging_stop_errors, supervise
+from coord_client.recipes.supervision import log_if_stopping, supervise
 
 _AT_ONCE_MS: Final = 100
 
@@ -175,7 +175,7 @@ class LeaderElection(Lock):
 
 async def _lead(work: Callable[[Hold], Awaitable[object]], leadership: Hold) -> None:
     with noting_failure(leadership):
-        await supervise(work, leadership, logging_stop_errors("the leader's work"))
+        await supervise(work, leadership, partial(log_if_stopping, "the leader's work"))
 
 
 @contextlib.contextmanager

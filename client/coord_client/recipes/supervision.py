@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TypeVar
@@ -12,7 +13,7 @@ from coord_client._holds.work import finish, wait_despite_cancellation
 from coord_client._runtime.log import log
 from coord_client._runtime.loops import running_loop
 from coord_client.recipes.hold import Hold
-from coord_client.recipes.mistakes import await_work
+from coord_client.recipes.mistakes import WrongFunctionError
 
 H = TypeVar("H", bound=Hold)
 Absorbs = Callable[[BaseException, bool], bool]
@@ -21,6 +22,23 @@ Absorbs = Callable[[BaseException, bool], bool]
 
 class StrayCancellationError(MisuseError):
     """Replaces the work's own CancelledError, which would look like the caller's cancellation."""
+
+
+async def await_work(work: Callable[[H], Awaitable[object]], hold: H) -> None:
+    """Run the ``work`` of an asyncio recipe."""
+    result: object = work(hold)
+    if not inspect.isawaitable(result):
+        raise WrongFunctionError(
+            f"work must be an `async def` function without `yield`, but it returned "
+            f"{type(result).__name__}; run blocking code with asyncio.to_thread"
+        )
+    try:
+        await result
+    except (asyncio.CancelledError, TimeoutError) as error:
+        # The traceback shows which AnyIO threads the work was awaiting. Record them here, because
+        # the error may not reach the recipe's task.
+        hold.work.note_error(error)
+        raise
 
 
 async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Absorbs) -> bool:
@@ -68,16 +86,12 @@ def _stop(hold: Hold, task: asyncio.Task[None], told: asyncio.Task[None]) -> Non
         task.cancel()
 
 
-def logging_stop_errors(subject: str) -> Absorbs:
-    """Log an error of work that was being stopped, and have any other raised."""
-
-    def absorbs(error: BaseException, is_stopping: bool) -> bool:
-        # A CoordError is often caused by the loss of the hold, which has its own warning.
-        if is_stopping and isinstance(error, Exception) and not isinstance(error, CoordError):
-            log.error("%s failed while stopping: %r", subject, error, exc_info=error)
-        return is_stopping
-
-    return absorbs
+def log_if_stopping(subject: str, error: BaseException, is_stopping: bool) -> bool:
+    """Absorb and log an error of work that was being stopped."""
+    # A CoordError is often caused by the loss of the hold, which has its own warning.
+    if is_stopping and isinstance(error, Exception) and not isinstance(error, CoordError):
+        log.error("%s failed while stopping: %r", subject, error, exc_info=error)
+    return is_stopping
 
 
 async def drain(

@@ -41,9 +41,8 @@ from coord_client.recipes.deliveries import Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.job import Job, check_delay, enqueue
 from coord_client.recipes.job_search import JobSearch
-from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.queue_workers import QueueWorkers
-from coord_client.recipes.supervision import logging_stop_errors, supervise
+from coord_client.recipes.supervision import await_work, log_if_stopping, supervise
 from coord_client.recipes.suspects import SuspectGate
 
 PRIORITY: Final = 100
@@ -201,7 +200,7 @@ class WorkQueue:
                 raise
 
         async def handle(job: Job) -> None:
-            if await supervise(do, job, logging_stop_errors(f"job {job.id}")):
+            if await supervise(do, job, partial(log_if_stopping, f"job {job.id}")):
                 # The program may have cancelled the handler together with this call.
                 job.work.has_seen_stop |= job.work.is_draining
 
