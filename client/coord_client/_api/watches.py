@@ -18,7 +18,6 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from coord.model.errors import (
-    BadArgumentsError,
     CompactedError,
     ConnectionLostError,
     CoordError,
@@ -432,39 +431,27 @@ class ChangeFeed(Subscription):
     listing again.
 
     It also fails if it resumes with other read access, because no event says what has become
-    readable. A server of version 0.12 rejects the request for ACL events. The feed then goes
-    without them, and fails when it reaches a newer server, because it may have missed some.
+    readable.
     """
 
     def __init__(self, table: WatchTable, path: str, mode: int) -> None:
         super().__init__(table, path, mode, values=True, listing=False)
         self._synced_id = 0
         self._is_awaited = False
-        self._with_acls = True
-        """Whether to ask the current server for ACL events."""
         self._access: bytes | None = None
-        """The digest of the client's read access in the latest reply; empty without ACL events."""
+        """The digest of the client's read access in the latest reply."""
 
     def request(self) -> Request:
         """Build the next request, and discard the parts of an incomplete revision."""
         request = super().request()
         assert isinstance(request, Watch), "a feed never lists"
-        return request._replace(with_acls=self._with_acls)
-
-    def reconnected(self) -> None:
-        """Ask the new server for ACL events, even if the previous one had none."""
-        super().reconnected()
-        if not self._with_acls:
-            self._with_acls = True
-            if self.is_asked:
-                assert self.question is not None
-                self.question.request = self.request()
+        return request._replace(with_acls=True)
 
     def set_result(self, reply: Reply, /) -> None:
         """Handle the reply to the Watch request."""
         super().set_result(reply)
-        before, self._access = self._access, reply.body[1] if self._with_acls else b""
-        if self._access and before not in (None, self._access):
+        before, self._access = self._access, reply.body[1]
+        if before not in (None, self._access):
             self.set_exception(CompactedError("the client may now read other znodes"))
 
     @property
@@ -516,12 +503,8 @@ class ChangeFeed(Subscription):
         self.set_exception(CompactedError("the cluster was replaced"))
 
     def set_exception(self, error: BaseException, /) -> None:
-        """End the stream with ``error``, unless the server has only rejected ACL events."""
+        """End the stream with ``error``."""
         self.is_asked = False
-        if isinstance(error, BadArgumentsError) and self._with_acls and not self.is_closed:
-            self._with_acls = False
-            self._table.ask(self)
-            return
         self.fail(error)
         self.close()
 
