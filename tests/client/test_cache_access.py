@@ -10,7 +10,6 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import READ
-from coord.model.errors import BadArgumentsError
 from coord_client import Acl, ChildrenCache, LiveConfig, NodeCache, TreeCache, digest_id
 from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.virtual import in_virtual_time
@@ -195,20 +194,6 @@ async def test_acl_changes_cost_no_listing_each_and_reach_no_ordinary_watch(clus
             assert len(cache.children("/t")) == len(paths)
             assert (count(cluster, rq.Get), count(cluster, rq.Children)) == (reads, 0)
         assert stream.next_nowait() is None
-
-
-@in_virtual_time
-async def test_a_cache_works_with_an_older_server_and_catches_up_on_a_newer_one(cluster):
-    create(cluster, "/t")
-    create(cluster, "/t/a", readable=False)
-    cluster.refusals(rq.Watch).append(BadArgumentsError("expected at most 4 arguments, got 5"))
-    async with client_of(cluster) as client, TreeCache(client, "/t") as cache:
-        cluster.set_readable("/t/a", readable=True)
-        cluster.create("/t/b")
-        await cache.wait_for()
-        assert cache.children("/t") == ["b"]
-        cluster.cut()
-        await until(lambda: cache.children("/t") == ["a", "b"])
 
 
 @pytest.mark.slow

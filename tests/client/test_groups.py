@@ -321,7 +321,7 @@ async def test_a_refused_leave_is_logged(cluster, caplog) -> None:
         cluster.set_readable("/g/a", readable=False)
         await member.leave()
         assert members_of(cluster, "/g") == ["a"]
-        assert "member /g/a: leave refused" in caplog.text
+        assert "no permission to delete this client's znodes at /g/a" in caplog.text
 
 
 @in_virtual_time

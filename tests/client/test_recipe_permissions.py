@@ -197,3 +197,33 @@ async def test_a_dead_letter_is_no_more_readable_than_its_item(cluster, protecte
 
         (letter,) = await queue.dead_letters()
         assert list((await ann.get_acl(letter.path))[0]) == acl_of(ann=ALL)
+
+
+@pytest.mark.parametrize("who", ["holder", "waiter", "member"])
+@fast_in_virtual_time
+async def test_a_refused_delete_is_repeated_until_the_acl_is_repaired(cluster, caplog, who):
+    """Otherwise it would block the recipe for as long as its session lasts."""
+    async with user(cluster, "ann") as ann, user(cluster, "root") as root:
+        if who == "member":
+            leave = (await Group(ann, PATH).join("ann")).leave
+        elif who == "holder":
+            leave = (await Lock(ann, PATH).acquire()).release
+        else:
+            await Lock(root, PATH).acquire()
+            waiting = asyncio.create_task(Lock(ann, PATH).acquire())
+            await asyncio.sleep(1)
+
+            async def leave():
+                waiting.cancel()
+
+        def own():
+            return ann.session_id in {it.stat.ephemeral_owner for it in cluster.nodes.values()}
+
+        await root.set_acl(PATH, acl_of(root=ALL))
+        await leave()
+        await asyncio.sleep(100)
+        assert own()
+        await root.set_acl(PATH, acl_of(root=ALL, ann=ALL))
+        await asyncio.sleep(31)
+        assert not own()
+    assert caplog.text.count("no permission to delete") == 1

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from typing import Final, TypeVar
 
 from coord.model import requests as rq
@@ -26,7 +27,7 @@ from coord_client._api.client import Client
 from coord_client._runtime.statements import time_limit
 from coord_client._session.values import Created
 from coord_client.recipes.hold import first_of, outcome_of
-from coord_client.recipes.repair import pause_before_repair
+from coord_client.recipes.repair import pause_before_repair, remove_own
 from coord_client.recipes.sequence import claim, steps_of
 
 T = TypeVar("T")
@@ -192,7 +193,10 @@ class Directory:
                 if undo is not None:
                     with contextlib.suppress(CoordError):
                         await undo(created)
-                await self.client.returning().guard(path, stat.mzxid).delete(path).commit(math.inf)
+                await remove_own(self.client, self.path, partial(self._delete, path, stat.mzxid))
+
+    async def _delete(self, path: str, token: int) -> None:
+        await self.client.returning().guard(path, token).delete(path).commit(math.inf)
 
     @contextlib.contextmanager
     def watch(self, *paths: str) -> Iterator[Callable[..., Awaitable[None]]]:

@@ -1,11 +1,15 @@
-"""One-time warnings, and the pause before a recipe recreates its znodes."""
+"""One-time warnings, and the retries with which a recipe deletes or recreates its znodes."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from coord.model.errors import CoordError, NoAuthError, TransactionError
 from coord_client._api.client import Client
+from coord_client._network.retry import failed_term_pause_ms
 from coord_client._runtime.log import log
 
 _REPORTED_MAX: Final = 1_000
@@ -36,3 +40,19 @@ def report_stray(client: Client, path: str, *, blocks: bool = False) -> None:
 async def pause_before_repair(client: Client) -> None:
     """Pause before recreating znodes, so that another client's recursive delete can finish."""
     await client.back_off(_PAUSE_ATTEMPT)
+
+
+async def remove_own(
+    client: Client, path: str, remove: Callable[[], Awaitable[object]], refusals: int = 0
+) -> None:
+    """Call ``remove``, which deletes znodes of this session, and ignore its errors. While an ACL
+    forbids that, repeat it in the background, because the znodes block the recipe for everyone."""
+    if refusals:
+        await asyncio.sleep(failed_term_pause_ms(refusals, client.spread()) / 1_000)
+    try:
+        await remove()
+    except CoordError as error:
+        codes = error.results if isinstance(error, TransactionError) else [error.code]
+        if NoAuthError.code in codes:
+            warn_once(client, f"no permission to delete this client's znodes at {path}; retrying")
+            client.clean_up(remove_own(client, path, remove, refusals + 1))
