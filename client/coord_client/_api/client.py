@@ -218,6 +218,7 @@ class Client:
             dial=self._dial,
             clock_ms=self._clock_ms,
             spread=self._spread,
+            on_tick=self.work.note_cancellations,
         )
         self._watches: WatchTable = WatchTable(
             self._session_submit, self._strip, self._position, self._list_in_pages
@@ -1265,13 +1266,6 @@ class Client:
 
     def _pushed(self, push: Any) -> None:
         self._watches.on_push(push)
-
-    def on_tick(self) -> None:
-        """Do the periodic work of all holds.
-
-        :meta private:
-        """
-        self.work.note_cancellations()
 
     def on_attached(self) -> None:
         """Renew the watches on a new connection."""

@@ -57,7 +57,7 @@ class SyncScheduler(Cancellable):
             await threads.call(work, SyncScheduledRun(self._background, run))
 
         with self._call() as call:
-            serve(self._background, call, threads, partial(self._inner.run_forever, on_thread))
+            serve(self._background, call, partial(self._inner.run_forever, on_thread), threads)
 
     def history(self, timeout_s: float | None = None) -> list[RunRecord]:
         """Return the recorded runs of all processes, oldest first."""

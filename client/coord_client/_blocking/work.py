@@ -15,7 +15,7 @@ from coord_client._api.arguments import check_function
 from coord_client._api.client import Client
 from coord_client._api.defaults import DRAIN_S
 from coord_client._api.transaction import Operations
-from coord_client._blocking.cancellation import Cancellable
+from coord_client._blocking.cancellation import Call, Cancellable
 from coord_client._blocking.loop_thread import Background, on_new_thread
 from coord_client._blocking.recipes import (
     SyncHold,
@@ -292,7 +292,7 @@ class SyncWorkQueue(Cancellable):
 
         workers = QueueWorkers(self._client, self._inner, handle, concurrency, drain_s)
         with self._call() as call:
-            serve(self._background, call, threads, workers.run)
+            serve(self._background, call, workers.run, threads)
 
     def get(self, timeout_s: float | None = None) -> SyncJob:
         """Block until an item is available, and return its job: ``with queue.get() as job``.
@@ -418,27 +418,21 @@ class SyncPartitioner:
     def _run(self, work: Callable[[SyncPartition], object], *, is_forever: bool) -> None:
         check_function("work", work)
         take_part = self._inner.run_forever if is_forever else self._inner.run
-        started: list[asyncio.Task[None]] = []
 
         async def run() -> None:
-            running = take_part(partial(self._on_thread, work))
-            started.append(asyncio.create_task(running))
+            task = asyncio.create_task(take_part(partial(self._on_thread, work)))
             try:
                 with self._client.work.service(self._stopped.set):
-                    await first_of(started[0], self._stopped.wait())
-                self._log_failure(started[0])
+                    await first_of(task, self._stopped.wait())
+                self._log_failure(task)
             except asyncio.CancelledError:
-                self._log_failure(started[0])
+                self._log_failure(task)
                 raise
             except CoordError:
                 if is_forever or self._client.state is not ConnectionState.CLOSED:
                     raise
 
-        try:
-            self._background.run_or(for_this_thread(run)(), None)
-        finally:
-            if started:  # After Ctrl-C, the threads must finish before the session is closed.
-                self._background.run_or(asyncio.wait(started), None)
+        serve(self._background, Call(), run)
 
     def _log_failure(self, task: asyncio.Task[None]) -> None:
         """Log the error with which ``task`` answered its cancellation. No caller receives it."""

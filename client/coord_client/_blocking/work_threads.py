@@ -84,18 +84,19 @@ class WorkThreads:
 
 
 def serve(
-    background: Background, call: Call, threads: WorkThreads, recipe: Callable[[], Awaitable[None]]
+    background: Background,
+    call: Call,
+    recipe: Callable[[], Awaitable[None]],
+    threads: WorkThreads | None = None,
 ) -> None:
     """Block until ``recipe()`` has ended. Cancelling ``call``, or a signal, cancels it."""
-    started: list[asyncio.Task[None]] = []
-
-    async def run_recipe() -> None:
-        with contextlib.closing(threads):
-            await recipe()
+    started: list[asyncio.Future[None]] = []
 
     async def run() -> None:
-        started.append(asyncio.create_task(run_recipe()))
-        await started[0]
+        started.append(task := asyncio.ensure_future(recipe()))
+        if threads:
+            task.add_done_callback(lambda _: threads.close())
+        await task
 
     try:
         with contextlib.suppress(OperationCancelledError):
@@ -103,5 +104,5 @@ def serve(
     finally:
         if started:  # After a signal, the threads must finish before the session is closed.
             background.run_or(asyncio.wait(started), None)
-        if threads.interruption is not None:
+        if threads and threads.interruption is not None:
             raise threads.interruption from None

@@ -507,6 +507,16 @@ class WorkTable:
             kept = (*(each for each in old if each.is_block), *recent, work)
             _enclosing.set(tuple(each for each in kept if each.owner is not None))
 
+    @contextlib.contextmanager
+    def supervising(self, work: Work, hold: Stoppable) -> Iterator[None]:
+        """Register a recipe's block, so that a shutdown tells ``hold`` and waits for the block."""
+        work.is_block = work.is_supervised = True
+        self.adopt(work, hold)
+        try:
+            yield
+        finally:
+            self.remove(work)
+
     def around_caller(self) -> set[Work]:
         """The work that the calling task or thread is part of."""
         thread = calling_thread.get()

@@ -56,10 +56,6 @@ class Observer(Protocol):
         """Handle a change of the session's state, or an earlier deadline for its locks."""
         ...
 
-    def on_tick(self) -> None:
-        """Do periodic work. While holds are valid, at most TIMER_MAX_S pass between calls."""
-        ...
-
     def on_attached(self) -> None:
         """Handle a newly usable connection, before any queued request is sent."""
         ...
@@ -89,8 +85,11 @@ class Connector:
         dial: Dial,
         clock_ms: Callable[[], int],
         spread: Callable[[], float],
+        on_tick: Callable[[], None],
     ) -> None:
+        """While holds are valid, at most TIMER_MAX_S pass between two calls of ``on_tick``."""
         self._session = session
+        self._on_tick = on_tick
         self._rotation = rotation
         self._observer = observer
         self._dial = dial
@@ -502,7 +501,7 @@ class Connector:
         if abs(suspended_s - self._suspended_s) > _SUSPEND_S:
             self._suspended_s = suspended_s
             self._observer.on_state_change(self._state)  # The holds' timers stood still.
-        self._observer.on_tick()
+        self._on_tick()
         self._check_outage(now_ms)
         self._session.tick(now_ms)
         self._after_input()

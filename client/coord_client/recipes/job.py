@@ -100,11 +100,6 @@ class Job(Hold):
         self._claim = claim
         self._item = item
         self._claimed_at_ms = queue.client.clock_ms()
-        self.is_settled = False
-        """Whether the job was acknowledged, retried or released, or that was attempted.
-
-        :meta private:
-        """
         self._ending = _Ending.RELEASED
         self._ack_limit: asyncio.Timeout | None = None
         """The time limit of the block's own ack, while that ack is waiting."""
@@ -295,10 +290,6 @@ class Job(Hold):
         finally:
             if self._client.work.has_signal():
                 self._note(_Ending.INTERRUPTED)
-
-    def _must_stop(self) -> bool:
-        """A handler may go on after it has settled its job."""
-        return self.is_revoked or not (self.is_valid or self.is_settled)
 
     async def _complete(self) -> None:
         if self.is_settled:

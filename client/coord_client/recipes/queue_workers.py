@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from coord.model.errors import CoordError, GuardError
@@ -137,9 +136,11 @@ class QueueWorkers:
         """Handle the job in its block, and log an Exception from either."""
         if self._client.is_closing() or job.is_revoked or job.work.is_draining:
             return
-        has_returned, job.work.is_supervised = False, True
+        has_returned, block = False, Work()
+        job.work.is_supervised, block.drain = True, job.work.drain
         try:
-            with self._delaying_close(job):
+            # The job's own work ends with its ack, after which a handler may go on.
+            with self._client.work.supervising(block, job):
                 async with job:
                     await self._handle(job)
                     has_returned = True
@@ -167,16 +168,3 @@ class QueueWorkers:
         elif not (is_ours and (is_stopped or job.is_lost or self._client.is_closing())):
             text, trace = "%r: job %s failed in attempt %d: %r", not is_ours and error
             log.error(text, self._queue, job.id, job.attempt, error, exc_info=trace)
-
-    @contextlib.contextmanager
-    def _delaying_close(self, job: Job) -> Iterator[None]:
-        """Make a closing client wait for the block. The job's own work does that only until the
-        job is settled, and a handler may go on after it has called ``ack``."""
-        work = Work()
-        work.is_block = work.is_supervised = True
-        work.drain = job.work.drain
-        self._client.work.adopt(work, job)
-        try:
-            yield
-        finally:
-            self._client.work.remove(work)

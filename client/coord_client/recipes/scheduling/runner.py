@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import math
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from typing import Final, Protocol
@@ -149,7 +149,6 @@ class Runner:
         self._wanted = settings
         self._woken = asyncio.Event()
         self._stopped = asyncio.Event()
-        self._is_shutdown = False
         self._claiming = asyncio.Lock()
         self._executing: dict[int, float] = {}
         """Maps the due time of each run executing here to the delay of its start, in seconds."""
@@ -169,7 +168,6 @@ class Runner:
 
     def tell_to_stop(self) -> None:
         """Make :meth:`run` stop the active runs after ``drain_s`` and return."""
-        self._is_shutdown = True
         self._stopped.set()
 
     async def give_up(self, *, is_shutdown: bool) -> None:
@@ -186,7 +184,13 @@ class Runner:
     async def run(self) -> None:
         """Run until cancelled or stopped. Raises errors that rule out scheduling, such as
         NoAuthError."""
-        with self._registered():
+        paths, path = _paths.setdefault(self._client, set()), self._directory.path
+        if path in paths:  # Two runners would delete each other's claims.
+            raise MisuseError(f"this client already runs a schedule at {path}")
+        self._around = self._client.work.around_caller()
+        with self._client.work.supervising(Work(), self), contextlib.ExitStack() as stack:
+            paths.add(path)
+            stack.callback(paths.remove, path)
             watching = self._client.spawn(self._watch(), "coord-schedule-watch")
             following = self._client.spawn(self._follow(), "coord-schedule")
             following.add_done_callback(lambda _: self._stopped.set())
@@ -199,25 +203,6 @@ class Runner:
             raise self._client.failure
         if not following.cancelled():
             following.result()
-
-    @contextlib.contextmanager
-    def _registered(self) -> Iterator[None]:
-        paths, path = _paths.setdefault(self._client, set()), self._directory.path
-        if path in paths:  # Two runners would delete each other's claims.
-            raise MisuseError(f"this client already runs a schedule at {path}")
-        paths.add(path)
-        self._around = self._client.work.around_caller()
-        self._supervise(work := Work())
-        try:
-            yield
-        finally:
-            paths.remove(path)
-            self._client.work.remove(work)
-
-    def _supervise(self, work: Work) -> None:
-        """Register ``work`` so that a shutdown stops the runner, which then stops its runs."""
-        work.is_block = work.is_supervised = True
-        self._client.work.adopt(work, self)
 
     async def _wind_down(self, following: asyncio.Task[None]) -> None:
         try:
@@ -441,20 +426,19 @@ class Runner:
         """Execute the run, try to record the result, and only then release the claim."""
         began, run = self._clock.monotonic(), RunRecord(claim.scheduled, "missed")
         start_by = due_at + settings.max_delay_s
-        self._supervise(hold.work)
         try:
-            # Limit the wait for the client's caches, because the claim blocks other hosts.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(start_by - began + _TICK_S):
-                    await self._client.copies.wait_current()
-            if self._clock.monotonic() <= start_by and hold.is_held:
-                self._report_run(claim)
-                run = replace(claim, status="stopped", detail=settings.stop_detail)
-                self._executing[claim.scheduled] = began - due_at
-                run = await self._execute(settings, claim, hold)
+            with self._client.work.supervising(hold.work, self):
+                # Limit the wait for the client's caches, because the claim blocks other hosts.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(start_by - began + _TICK_S):
+                        await self._client.copies.wait_current()
+                if self._clock.monotonic() <= start_by and hold.is_held:
+                    self._report_run(claim)
+                    run = replace(claim, status="stopped", detail=settings.stop_detail)
+                    self._executing[claim.scheduled] = began - due_at
+                    run = await self._execute(settings, claim, hold)
         finally:
             self._executing.pop(claim.scheduled, None)
-            self._client.work.remove(hold.work)
             if run.started is not None:
                 run = replace(run, duration_s=round(self._clock.monotonic() - began, 3))
             self._report_run(run)
@@ -485,7 +469,8 @@ class Runner:
 
         def may_abandon() -> bool:
             # In a shutdown, keep the run's hold until the work ends or the process is killed.
-            return is_timed_out and not (self._is_shutdown or self._client.work.has_signal())
+            table = self._client.work
+            return is_timed_out and not (table.is_stopping or table.has_signal())
 
         def abandon() -> None:
             if may_abandon():
