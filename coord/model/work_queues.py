@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -107,13 +108,54 @@ async def _skip_numbers(queue: RecipeSteps, count: int) -> None:
     await queue.commit(pair * count)
 
 
+async def retry(
+    queue: RecipeSteps, item: str, data: bytes, due_ms: int | None, before: Sequence[rq.Operation]
+) -> str:
+    """Add a copy of an item, in one transaction with the operations ``before``, which remove the
+    item. Return the id of the copy, which is no more readable than the item."""
+    own = await _acl_of(queue, join(queue.path, f"items/{item}"))
+    add = partial(_add_item, queue, data, int(item[:3]), due_ms, before)
+    if not await _adds_readers(queue, READ_ONLY, own):  # Everyone may read the item.
+        return await add(queue.acl)
+    return await _create_copy(queue, own, await _visible_acl(queue, "items"), add)
+
+
+async def _add_item(
+    queue: RecipeSteps,
+    data: bytes,
+    priority: int,
+    due_ms: int | None,
+    before: Sequence[rq.Operation],
+    acl: tuple[Acl, ...] | None,
+) -> str:
+    steps = RecipeSteps(queue.channel, queue.path, WORK_QUEUE, acl)
+    return (await add_items(steps, [data], priority, due_ms, before))[0]
+
+
 async def requeue(queue: RecipeSteps, letter: DeadLetter) -> str | None:
-    """Atomically turn a dead letter into a new item. Returns its id; None if the letter is gone."""
+    """Atomically turn a dead letter into a new item. Returns its id; None if the letter is gone.
+
+    A letter that is less readable than ``dead`` passes that protection on to the item. The ACL of
+    ``dead`` itself is not passed on, because it may exclude the consumers.
+    """
     path = join(queue.path, f"dead/{name_of(letter.path)}")
     removal = (rq.Compare(path, "exists", "=", True), rq.Delete(path, -1))
+    try:
+        own, of_dead = await _acl_of(queue, path), await _visible_acl(queue, "dead")
+    except NoNodeError:
+        return None
+
+    async def add(acl: tuple[Acl, ...] | None) -> str:
+        # The caller may be an operator. It can stand in for one lost reader, but not for several.
+        if acl and acl[-1] is _CALLER_READS and len(acl) < len(own):
+            text = f"the new item would lose readers of {path}, whose password hashes are hidden"
+            raise NoAuthError(f"{text}; requeue it with ADMIN on it, or give WorkQueue their acl")
+        return await _add_item(queue, letter.data, letter.priority, None, removal, acl)
+
     with contextlib.suppress(CompareError):
-        (item,) = await add_items(queue, [letter.data], letter.priority, None, removal)
-        return item
+        if of_dead and not await _adds_readers(queue, of_dead, own):
+            return await add(queue.acl)
+        return await _create_copy(queue, own, await _visible_acl(queue, "items"), add)
     return None
 
 
@@ -127,46 +169,55 @@ async def give_up(
 ) -> str:
     """Move an item to the dead letters, in one transaction with the operations ``before``, and
     return the letter's path. ``data`` and ``stat`` are those of the item named ``item``.
-
-    The letter gets the queue's ACL or inherits that of ``dead``, unless that would give it a reader
-    that the item lacks. It then gets the item's ACL.
+    The letter is no more readable than the item.
     """
     path = join(queue.path, f"items/{item}")
     letter = join(queue.path, f"dead/{letter_prefix(id_of(item, stat), attempts)}")
 
-    async def move(acl: Iterable[Acl]) -> str:
-        create = rq.Create(letter, data, tuple(acl), CreateMode.PERSISTENT_SEQUENTIAL, 0)
+    async def move(acl: tuple[Acl, ...]) -> str:
+        create = rq.Create(letter, data, acl, CreateMode.PERSISTENT_SEQUENTIAL, 0)
         results = await queue.commit((*before, rq.Delete(path, -1), create))
         return str(results[-1][1])
 
-    own = await _acl_of(queue, path)
-    of_dead = await _prepare_dead(queue)
-    usual = queue.acl or of_dead
-    if usual and not await _adds_readers(queue, usual, own):
-        return await move(queue.acl or (EXACT_COPY,))
-    copy = [it async for part in _parts(queue, own) for it in part if _can_copy(it)]
+    return await _create_copy(queue, await _acl_of(queue, path), await _prepare_dead(queue), move)
+
+
+async def _create_copy(
+    queue: RecipeSteps,
+    own: Sequence[Acl],
+    of_parent: Sequence[Acl] | None,
+    create: Callable[[tuple[Acl, ...]], Awaitable[str]],
+) -> str:
+    """Call ``create`` with the ACL for a copy of a znode that has the ACL ``own``.
+
+    That is the queue's ACL or else the new parent's, if it adds no reader. Otherwise it is as much
+    of ``own`` as the caller can express. Only ADMIN reveals password hashes, so an entry with a
+    hidden hash is lost unless the queue's ACL names the same user.
+    """
+    if queue.acl and not await _adds_readers(queue, queue.acl, own):
+        return await create(queue.acl)
+    if of_parent and not await _adds_readers(queue, of_parent, own):
+        return await create((EXACT_COPY,))
+    ids = {without_hash(it)[1:]: it.id for it in queue.acl or ()}
+    copy: list[Acl] = []
+    async for part in _parts(queue, own):
+        copy += filter(_can_copy, (it._replace(id=ids.get(it[1:], it.id)) for it in part))
     if len(copy) < len(own):
-        # Only ADMIN reveals password hashes, so those entries are lost. The caller, which has read
-        # the item, takes their place. If it has no login, a copied entry lets it read.
+        # The caller, which has read the value, takes the place of the lost entries. If it has no
+        # login, a copied entry lets it read.
         with contextlib.suppress(InvalidAclError):
-            return await move((*copy, _CALLER_READS))
-    return await move(copy)
+            return await create((*copy, _CALLER_READS))
+    return await create(tuple(copy))
 
 
 async def _prepare_dead(queue: RecipeSteps) -> list[Acl] | None:
     """Create ``dead`` if it is missing. Return its ACL, or None if the caller may not read it."""
-    path = join(queue.path, "dead")
-    try:
-        return await _acl_of(queue, path)
-    except NoAuthError:
-        return None
-    except NoNodeError:
-        acl = queue.acl or await _acl_for_dead(queue)
+    with contextlib.suppress(NoNodeError):
+        return await _visible_acl(queue, "dead")
+    path, acl = join(queue.path, "dead"), queue.acl or await _acl_for_dead(queue)
     with contextlib.suppress(NodeExistsError):
         await queue.channel.write(rq.Create(path, b"", acl, CreateMode.PERSISTENT, 0))
-    with contextlib.suppress(NoAuthError):
-        return await _acl_of(queue, path)
-    return None
+    return await _visible_acl(queue, "dead")
 
 
 async def _acl_for_dead(queue: RecipeSteps) -> tuple[Acl, ...]:
@@ -176,9 +227,7 @@ async def _acl_for_dead(queue: RecipeSteps) -> tuple[Acl, ...]:
     consumers from adding letters.
     """
     acl: list[Acl] = []
-    try:
-        of_items = await _acl_of(queue, join(queue.path, "items"))
-    except NoAuthError:
+    if (of_items := await _visible_acl(queue, "items")) is None:
         return (EXACT_COPY,)
     async for part in _parts(queue, of_items):
         if not all(map(_can_copy, part)):
@@ -189,13 +238,17 @@ async def _acl_for_dead(queue: RecipeSteps) -> tuple[Acl, ...]:
 
 async def _adds_readers(queue: RecipeSteps, acl: Sequence[Acl], other: Sequence[Acl]) -> bool:
     """Whether ``acl`` grants READ to an identity that ``other`` does not name as a reader. Where
-    ``other`` hides a password hash, only the user names can be compared."""
+    ``other`` hides a password hash, only the user names can be compared.
+
+    The scheme ``auth`` adds no reader, because it stands for the caller, which has read the value.
+    """
     readers = {it[1:] async for part in _parts(queue, other) for it in part if it.perms & READ}
     if ("world", "anyone") in readers:
         return False
     async for part in _parts(queue, acl):
         for it in part:
-            if it.perms & READ and readers.isdisjoint((it[1:], without_hash(it)[1:])):
+            is_known = it.scheme == "auth" or it[1:] in readers or without_hash(it)[1:] in readers
+            if it.perms & READ and not is_known:
                 return True
     return False
 
@@ -204,7 +257,15 @@ def _can_copy(entry: Acl) -> bool:
     return is_exact_copy((entry,), EXACT_COPY)
 
 
+async def _visible_acl(queue: RecipeSteps, name: str) -> list[Acl] | None:
+    """The ACL of a child of the queue, or None if the caller may not read it."""
+    with contextlib.suppress(NoAuthError):
+        return await _acl_of(queue, join(queue.path, name))
+    return None
+
+
 async def _acl_of(queue: RecipeSteps, path: str) -> list[Acl]:
+    """The ACL of a znode, as the caller sees it."""
     entries, _ = await queue.channel.read(rq.GetAcl(path, int(ReadLevel.LINEARIZABLE)))
     return [Acl(*it) async for part in _parts(queue, entries) for it in part]
 

@@ -125,11 +125,12 @@ async def test_a_batch_that_times_out_before_its_commit_is_not_sent_later(cluste
         assert await queue.size() == 0
 
 
-@pytest.mark.parametrize("verb", ["ack", "retry"])
+@pytest.mark.parametrize(("verb", "timeout_s"), [("ack", 0.15), ("retry", 0.25)])
 @in_virtual_time
 async def test_a_lost_job_is_reported_as_refused_only_if_the_server_says_so(
-    cluster, outcomes, verb
+    cluster, outcomes, verb, timeout_s
 ):
+    """The time limit allows no request after the refused one. A retry first reads an ACL."""
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/q")
         await queue.put(b"item")
@@ -138,7 +139,7 @@ async def test_a_lost_job_is_reported_as_refused_only_if_the_server_says_so(
         cluster.remove(job.guard().path)
         for _ in range(2):  # The second call sends nothing, because the job has ended.
             with pytest.raises(errors.GuardError), ExclusiveWork("item", job.token).effect():
-                await getattr(job, verb)(timeout_s=0.15)
+                await getattr(job, verb)(timeout_s=timeout_s)
         assert outcomes() == ["refused", "failed"]
 
 

@@ -7,6 +7,7 @@ import contextlib
 
 import pytest
 
+from coord.model import requests as rq
 from coord_client import WorkQueue
 from tests.support.client.helpers import client_of
 from tests.support.client.virtual import fast_in_virtual_time, in_virtual_time, now_ms
@@ -34,11 +35,11 @@ async def drain(queue):
     return data
 
 
-async def crash(cluster, count, times):
+async def crash(cluster, count, times, path="/q"):
     """End the session of a consumer that holds the first ``count`` jobs, ``times`` times."""
     for _ in range(times):
         async with client_of(cluster) as client:
-            queue = WorkQueue(client, "/q")
+            queue = WorkQueue(client, path)
             for _ in range(count):
                 await queue.get()
             cluster.expire(client.session_id)
@@ -294,3 +295,79 @@ async def test_waiting_suspects_cost_other_jobs_no_requests(cluster):
 
     async with client_of(cluster) as client:
         assert await requests_for_a_job(50) == await requests_for_a_job(1)
+
+
+@pytest.mark.slow
+@fast_in_virtual_time
+async def test_the_queues_of_a_client_run_one_suspect_at_a_time(cluster):
+    """The first call is cancelled while its suspect runs, which drains for three more seconds."""
+    async with client_of(cluster) as client:
+        for path in ("/q", "/r"):
+            await WorkQueue(client, path).put(b"")
+            await crash(cluster, 1, times=2, path=path)
+        async with running(WorkQueue(client, "/q"), lambda _: asyncio.sleep(100), 1):
+            await asyncio.sleep(1)
+            other = asyncio.create_task(start_times(WorkQueue(client, "/r"), work_s=1, watch_s=30))
+            await asyncio.sleep(10)
+        assert await other == [13]
+
+
+@pytest.mark.slow
+@fast_in_virtual_time
+async def test_a_suspect_starts_once_the_claim_of_another_has_failed(cluster):
+    """A rival takes the first suspect while the worker's claim is on its way."""
+    is_claiming = asyncio.Event()
+
+    def delay_s(request, _):
+        if type(request) is rq.Multi and not is_claiming.is_set():
+            is_claiming.set()
+            return 2
+        return 0
+
+    async with client_of(cluster) as client, client_of(cluster) as rival:
+        for path in ("/q", "/r"):
+            await WorkQueue(client, path).put(b"")
+            await crash(cluster, 1, times=2, path=path)
+        cluster.request_delay_s = delay_s
+        async with running(WorkQueue(client, "/q"), lambda _: asyncio.sleep(100), 1):
+            await is_claiming.wait()
+            other = asyncio.create_task(start_times(WorkQueue(client, "/r"), work_s=1, watch_s=30))
+            async with WorkQueue(rival, "/q").get():
+                assert await other == [2]
+
+
+@pytest.mark.parametrize(("count", "has_backoff"), [(b"1", True), (b"2", True), (b"1", False)])
+@pytest.mark.slow
+@fast_in_virtual_time
+async def test_a_search_costs_no_more_requests_with_more_failed_jobs(cluster, count, has_backoff):
+    async def requests_for_a_job(path, failed):
+        await WorkQueue(client, path).put_all([b""] * failed)
+        txn = client.transaction()
+        for name in await client.children(f"{path}/items"):
+            txn.create(f"{path}/claims/{name}.attempts", count)
+            if has_backoff:
+                txn.create(f"{path}/claims/{name}.after1000")
+        await txn.commit()
+        before = len(cluster.received)
+        async with running(WorkQueue(client, path), lambda _: asyncio.sleep(1), 1):
+            await asyncio.sleep(0.5)
+            requests = len(cluster.received) - before
+        assert await WorkQueue(client, path).size() == failed - 1
+        return requests
+
+    async with client_of(cluster) as client:
+        assert await requests_for_a_job("/q", 400) <= await requests_for_a_job("/r", 200) + 1
+
+
+@pytest.mark.slow
+@fast_in_virtual_time
+async def test_interrupted_jobs_are_no_suspects(cluster):
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/q")
+        await queue.put_all([b""] * 2)
+        for _ in range(3):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(1), queue.get(), queue.get():
+                    await asyncio.sleep(5)
+            await asyncio.sleep(1)
+        assert await start_times(WorkQueue(client, "/q"), work_s=10, watch_s=15) == [0, 0]

@@ -8,6 +8,7 @@ import contextlib
 import pytest
 
 from coord.model.acl import ALL, CREATE, DELETE, READ, WRITE, Acl
+from coord.model.errors import NoAuthError
 from coord_client import (
     Barrier,
     Counter,
@@ -227,3 +228,95 @@ async def test_a_refused_delete_is_repeated_until_the_acl_is_repaired(cluster, c
         await asyncio.sleep(31)
         assert not own()
     assert caplog.text.count("no permission to delete") == 1
+
+
+async def fail_next(queue):
+    with contextlib.suppress(OSError):
+        async with await queue.get():
+            raise OSError("the job fails")
+
+
+def readers_of(cluster, directory):
+    """The names of those who may read the only child of one of the queue's znodes."""
+    (path,) = (it for it in cluster.nodes if it.startswith(f"{PATH}/{directory}/"))
+    acl = cluster.server.node.reader.acl(path)[0]
+    return {name.partition(":")[0] for perms, _, name in acl if perms & READ}
+
+
+TEAM = acl_of(ann=LISTED, bob=LISTED, joe=LISTED)
+
+
+@pytest.mark.parametrize(
+    ("of_dead", "given", "readers"),
+    [
+        (None, [Acl(LISTED, "auth", ""), *acl_of(bob=LISTED, joe=LISTED)], {"ann", "bob", "joe"}),
+        (TEAM, acl_of(ann=LISTED, eve=READ), {"ann", "bob", "joe"}),
+        (None, acl_of(ann=LISTED, bob=LISTED, eve=READ), {"ann", "bob"}),
+        (None, None, {"ann"}),
+    ],
+)
+@fast_in_virtual_time
+async def test_a_letter_keeps_the_readers_that_a_consumer_without_admin_can_name(
+    cluster, of_dead, given, readers
+):
+    async with user(cluster, "ann") as ann:
+        await WorkQueue(ann, PATH).size()
+        if of_dead:
+            await ann.create(f"{PATH}/dead", acl=of_dead)
+        await WorkQueue(ann, PATH, acl=TEAM).put(b"secret")
+        await fail_next(WorkQueue(ann, PATH, max_attempts=1, acl=given))
+        assert readers_of(cluster, "dead") == readers
+
+
+@fast_in_virtual_time
+async def test_unreadable_dead_letters_are_left_out_before_the_limit_applies(cluster):
+    async with user(cluster, "ann") as ann, user(cluster, "eve") as eve:
+        queue = WorkQueue(ann, PATH, max_attempts=1)
+        await queue.size()
+        await WorkQueue(ann, PATH, acl=TEAM).put(b"secret")
+        await queue.put_all([b"first", b"second"])
+        for _ in range(3):
+            await fail_next(queue)
+        assert [it.data for it in await WorkQueue(eve, PATH).dead_letters(1)] == [b"first"]
+
+
+@pytest.mark.parametrize(
+    ("protected", "how", "readers"),
+    [
+        ("item", "retry", {"ann", "bob"}),
+        ("item", "requeue", {"ann", "bob"}),
+        ("dead", "requeue", {"anyone"}),
+    ],
+)
+@fast_in_virtual_time
+async def test_a_new_item_keeps_the_protection_of_the_old_one_but_not_that_of_dead(
+    cluster, protected, how, readers
+):
+    acl = acl_of(ann=ALL, bob=READ)
+    async with user(cluster, "ann") as ann:
+        queue = WorkQueue(ann, PATH, max_attempts=1)
+        await queue.size()
+        if protected == "dead":
+            await ann.create(f"{PATH}/dead", acl=acl)
+        await WorkQueue(ann, PATH, acl=acl if protected == "item" else None).put(b"secret")
+        if how == "retry":
+            await (await queue.get()).retry()
+        else:
+            await fail_next(queue)
+            await queue.requeue(*await queue.dead_letters())
+        assert readers_of(cluster, "items") == readers
+
+
+@fast_in_virtual_time
+async def test_a_requeue_that_would_lock_the_consumers_out_is_refused(cluster):
+    async with user(cluster, "ann") as ann, user(cluster, "joe") as joe:
+        await WorkQueue(ann, PATH).size()
+        await ann.create(f"{PATH}/dead")
+        queue = WorkQueue(ann, PATH, max_attempts=1, acl=TEAM)
+        await queue.put(b"secret")
+        await fail_next(queue)
+        (letter,) = await queue.dead_letters()
+        with pytest.raises(NoAuthError, match="would lose readers"):
+            await WorkQueue(joe, PATH).requeue(letter)
+        await WorkQueue(joe, PATH, acl=TEAM).requeue(letter)
+        assert readers_of(cluster, "items") == {"ann", "bob", "joe"}

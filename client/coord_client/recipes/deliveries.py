@@ -20,12 +20,14 @@ import contextlib
 import math
 import re
 from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice
 from typing import Final, TypeVar
 
 from coord.model import requests as rq
 from coord.model.errors import (
     BadArgumentsError,
     CompareError,
+    NoAuthError,
     NoNodeError,
     TransactionError,
 )
@@ -103,7 +105,8 @@ class Deliveries:
         return math.ceil(1_000 * min(doubled_s, max(self._backoff_s, BACKOFF_S_MAX)))
 
     async def counts(self, items: list[str], claims: Claims) -> dict[str, Node]:
-        """Return the ``.attempts`` znodes of unclaimed items, where they exist.
+        """Return the ``.attempts`` znodes of these unclaimed items, where they exist, and those
+        of other items that were read earlier.
 
         A count is read again only once ``claims`` shows another delivery. A delivery that ended in
         a crash between two listings goes unnoticed, so :meth:`next_of` may find a higher count.
@@ -116,7 +119,7 @@ class Deliveries:
                 and item not in claims.held
                 and backoff == claims.backoffs.get(item)
             }
-            found = {it: self._counts[it][1] for it in items if it in self._counts}
+            found = {item: count for item, (_, count) in self._counts.items()}
 
             async def read(item: str) -> None:
                 path, get = self.queue / f"claims/{item}.attempts", self.queue.client.get
@@ -136,7 +139,7 @@ class Deliveries:
         NoNodeError or CompareError if another consumer was faster.
         """
         queue, records = self.queue, claims.records.get(item, [])
-        previous = 0
+        previous, was_orderly = 0, item in claims.backoffs
         clearing: list[rq.Operation] = [rq.Delete(queue / f"claims/{n}", -1) for n in records]
         count = None
         if f"{item}.attempts" in records:
@@ -155,13 +158,13 @@ class Deliveries:
             if count is not None and count.stat.czxid > node.stat.czxid:
                 previous = attempts_of(count)
             attempt, revision = self._interrupted.get(item, (0, 0))
-            if revision > node.stat.czxid:
-                previous = max(previous, attempt)
+            if revision > node.stat.czxid and attempt > previous:
+                previous, was_orderly = attempt, True
             if previous >= self.max_attempts:
                 unclaimed = rq.Compare(queue / f"claims/{item}", "exists", "=", False)
                 await self.give_up(item, node, previous, (unclaimed, *clearing))
                 return None
-        return Delivery(self, item, previous + 1, clearing, had_backoff=item in claims.backoffs)
+        return Delivery(self, item, previous + 1, clearing, was_orderly=was_orderly)
 
     async def _count_of(self, item: str, claims: Claims) -> Node:
         """Read an item's count, unless it was read during the same backoff."""
@@ -205,7 +208,7 @@ class Deliveries:
             await txn.commit(math.inf)
 
     async def dead_letters(self, limit: int | None) -> list[DeadLetter]:
-        """Return the oldest dead letters, at most ``limit``."""
+        """Return the oldest readable dead letters, at most ``limit``."""
         client, names = self.queue.client, []
         with contextlib.suppress(NoNodeError):
             for name in await client.children(self.queue / "dead", timeout_s=math.inf):
@@ -213,17 +216,17 @@ class Deliveries:
                     names.append(name)
                 else:
                     report_stray(client, self.queue / f"dead/{name}")
-        names = sorted(names, key=sequence_of)[:limit]
+        unread = iter(sorted(names, key=sequence_of))
+        wanted = len(names) if limit is None else limit
         letters: list[DeadLetter] = []
-        for start in range(0, len(names), _READS_IN_FLIGHT):
-            reads = map(self._read_letter, names[start : start + _READS_IN_FLIGHT])
-            letters += filter(None, await asyncio.gather(*reads))
+        while batch := list(islice(unread, min(wanted - len(letters), _READS_IN_FLIGHT))):
+            letters += filter(None, await asyncio.gather(*map(self._read_letter, batch)))
         return letters
 
     async def _read_letter(self, name: str) -> DeadLetter | None:
         try:
             node = await self.queue.client.get(self.queue / f"dead/{name}", timeout_s=math.inf)
-        except NoNodeError:
+        except (NoNodeError, NoAuthError):
             return None
         return letter_of(node.path, node.data, node.stat)
 
@@ -235,7 +238,7 @@ class Deliveries:
 
 class Delivery:
     """One delivery of an item. The operations in ``clearing`` delete the item's old attempt and
-    backoff znodes."""
+    backoff znodes. ``was_orderly`` says that the previous attempt did not end in a crash."""
 
     def __init__(
         self,
@@ -244,13 +247,13 @@ class Delivery:
         attempt: int = 1,
         clearing: Iterable[rq.Operation] = (),
         *,
-        had_backoff: bool = False,
+        was_orderly: bool = False,
     ) -> None:
         self._deliveries = deliveries
         self._queue = queue = deliveries.queue
         self._item = item
         self._count = f"claims/{item}.attempts"
-        self._had_backoff = had_backoff
+        self._was_orderly = was_orderly
         self.attempt: Final = attempt
         self.is_limited: Final = deliveries.max_attempts < math.inf
         count = rq.Create(queue / self._count, b"%d" % attempt, (), CreateMode.PERSISTENT, 0)
@@ -270,7 +273,7 @@ class Delivery:
         delete = rq.Delete(queue / self._count, -1)
         if self.attempt > 1:
             before: list[rq.Operation] = [guard, delete]
-            if self._had_backoff:
+            if self._was_orderly:
                 record = queue / f"claims/{self._item}.after0"
                 before.append(rq.Create(record, b"", (), CreateMode.PERSISTENT, 0))
             await queue.create(self._count, b"%d" % (self.attempt - 1), before=before)

@@ -26,6 +26,7 @@ from coord.model.recipe_steps import Commit, raise_failed_guard
 from coord.model.work_queues import (
     add_items,
     id_of,
+    retry,
 )
 from coord_client._api.transaction import Operations
 from coord_client._holds.work import is_shutdown
@@ -52,12 +53,16 @@ async def enqueue(
     values: Sequence[bytes],
     priority: int,
     delay_s: float,
-    *before: rq.Operation,
     commit: Commit | None = None,
 ) -> list[str]:
-    """Add items in one transaction with the operations ``before``, and return their ids."""
-    due_ms = await cluster_time_ms(queue) + math.ceil(delay_s * 1_000) if delay_s else None
-    return await add_items(queue.steps(), values, priority, due_ms, queue.on_server(before), commit)
+    """Add items in one transaction, and return their ids."""
+    return await add_items(
+        queue.steps(), values, priority, await _due_ms(queue, delay_s), (), commit
+    )
+
+
+async def _due_ms(queue: Directory, delay_s: float) -> int | None:
+    return await cluster_time_ms(queue) + math.ceil(delay_s * 1_000) if delay_s else None
 
 
 class _Ending(IntEnum):
@@ -147,8 +152,9 @@ class Job(Hold):
     async def retry(self, delay_s: float = 0.0, *, timeout_s: float | None = None) -> str:
         """Atomically replace the item with a new one, and return its id.
 
-        The new item starts again at its first attempt. Raises GuardError if the job was already
-        lost.
+        The new item starts again at its first attempt, and is no more readable than the old one.
+        It can lose readers whose password hashes are hidden, so give all consumers the producer's
+        ``acl``. Raises GuardError if the job was already lost.
 
         :param delay_s: How many seconds pass, by the cluster's clock, before the item can be
             delivered.
@@ -156,9 +162,12 @@ class Job(Hold):
         """
         check_delay(delay_s)
         async with self._settling("retry", timeout_s) as removal:
-            add = partial(enqueue, self._queue, [self.data], self.priority, delay_s, *removal)
+            queue, item = self._queue, name_of(self._item.path)
+            add = partial(retry, queue.steps(), item, self.data, await _due_ms(queue, delay_s))
             try:
-                return (await self._delivery.settle(lambda extra: add(*extra)))[0]
+                return await self._delivery.settle(
+                    lambda more: add(queue.on_server(removal + more))
+                )
             except NoNodeError:
                 raise GuardError(f"job {self.id} of {self._queue.path} was deleted") from None
 

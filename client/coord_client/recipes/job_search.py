@@ -26,7 +26,7 @@ from coord_client._session.values import Created, Node
 from coord_client.recipes.claim_order import ClaimOrder, Overlapping
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery, attempts_of
 from coord_client.recipes.directory import Directory
-from coord_client.recipes.hold import Hold, outcome_of
+from coord_client.recipes.hold import Hold, first_of, outcome_of
 from coord_client.recipes.repair import report_stray
 from coord_client.recipes.retry_order import Retry, RetryOrder, is_new, retries_of
 from coord_client.recipes.suspects import SuspectGate, is_suspect
@@ -39,6 +39,8 @@ view of the tree, which it would have to copy and the client would have to close
 _LOOKAHEAD: Final = 32
 """The place of a retry depends on the first new item, so a search lists further pages to find it.
 It stops at this many available items, so that it does not list a whole backlog of delayed ones."""
+_COUNTS_READ: Final = 32
+"""For how many failed items a search reads the attempt count, and for how many crashed ones."""
 
 
 async def cluster_time_ms(queue: Directory) -> int:
@@ -80,15 +82,13 @@ class JobSearch(Generic[J]):
             return found
         with self._dir.watch(self._dir / "items", self._dir / "claims") as changed:
             while True:
-                # Read this first: the gate may open after the search has skipped a suspect.
-                wait_s = gate.closed_s if gate and gate.closed_s else math.inf
+                # Take this first: the gate may open after the search has skipped a suspect.
+                opening = gate.next_opening if gate else None
                 if isinstance(found := await self.take(gate), Hold):
                     return found
-                if found is not None:
-                    wait_s = min(wait_s, self._wait_s(found))
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if wait_s == math.inf else wait_s):
-                        await changed()
+                    async with asyncio.timeout(None if found is None else self._wait_s(found)):
+                        await (first_of(changed(), opening.wait()) if opening else changed())
                 await self._order.wait_turn(partial(changed, self._dir / "items"))
 
     async def take(self, gate: SuspectGate | None = None) -> J | int | None:
@@ -125,7 +125,7 @@ class JobSearch(Generic[J]):
                     after = f"{item['priority']}-now"  # Skip this priority's later delayed items.
                 elif (due_ms := claims.backoffs.get(name, 0)) > now_ms:
                     delayed.append(due_ms)
-                elif not (name in suspects and gate and gate.closed_s):
+                elif not (name in suspects and gate and gate.is_closed):
                     available.append(name)
             is_enough = len(available) >= _LOOKAHEAD or any(is_new(it, claims) for it in available)
             if is_enough or not (retries and more):
@@ -153,14 +153,29 @@ class JobSearch(Generic[J]):
         self, claims: Claims, now_ms: int, gate: SuspectGate | None
     ) -> tuple[deque[Retry], dict[str, int]]:
         """Return the due items that have lost their place, and the attempts of each suspect.
-        Without a gate, no item counts as a suspect."""
-        failed = [it for it, end_ms in claims.backoffs.items() if 0 < end_ms <= now_ms]
-        crashed = claims.records.keys() - claims.backoffs.keys() - claims.held if gate else set()
-        counts = await self._deliveries.counts([*failed, *crashed], claims)
-        attempts = {it: attempts_of(counts[it]) for it in crashed if it in counts}
-        limit = self._deliveries.max_attempts
-        suspects = {it: used for it, used in attempts.items() if is_suspect(used, limit)}
-        return retries_of(counts, claims, suspects), suspects
+        Without a gate, no item counts as a suspect.
+
+        Only the counts of the first items that may have kept their place are read. Until a later
+        search reaches it, any other failed item is placed by the end of its backoff.
+        """
+        read, limit = self._deliveries.counts, self._deliveries.max_attempts
+        failed = sorted(it for it, end_ms in claims.backoffs.items() if 0 < end_ms <= now_ms)
+        crashed = sorted(
+            claims.records.keys() - claims.backoffs.keys() - claims.held if gate else ()
+        )
+        counts = await read([], claims)
+
+        def used(item: str) -> int:
+            return attempts_of(counts[item]) if item in counts else 0
+
+        first = [it for it in failed if used(it) < 2][:_COUNTS_READ]
+        counts = await read([*first, *crashed[:_COUNTS_READ]], claims)
+        if any(is_suspect(used(it), limit) for it in crashed):
+            counts |= await read(crashed, claims)  # Any of them may have the fewest attempts.
+        suspects = {it: used(it) for it in crashed if is_suspect(used(it), limit)}
+        in_place = {it for it in first if used(it) < 2}
+        moved = (it for it in failed if it not in in_place)
+        return retries_of(moved, counts, claims, suspects), suspects
 
     async def _page(self, after: str) -> tuple[list[str], bool]:
         # A session-level read is fresh enough, because it follows a linearizable read of the

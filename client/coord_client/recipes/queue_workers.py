@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, Protocol
 
 from coord.model.errors import CoordError, GuardError
@@ -18,7 +19,7 @@ from coord_client.recipes.hold import first_of
 from coord_client.recipes.job import Job
 from coord_client.recipes.mistakes import WrongFunctionError
 from coord_client.recipes.supervision import drain
-from coord_client.recipes.suspects import SuspectGate
+from coord_client.recipes.suspects import SuspectGate, gate_of
 
 CONCURRENCY_MAX: Final = 4_096
 """A session is limited in its znodes and requests, and each running job needs some of both."""
@@ -50,7 +51,7 @@ class QueueWorkers:
         self._drain_s = checked_seconds("drain_s", drain_s, 0)
         self._running: dict[asyncio.Task[None], Job] = {}
         self._has_waiter = self._has_warned = False
-        self._gate = SuspectGate(client.clock_ms)
+        self._gate = gate_of(client)
         self._parked = 0
         self._wakeups = asyncio.Semaphore(0)
 
@@ -81,10 +82,16 @@ class QueueWorkers:
             # The job has a task of its own, so that cancelling the worker does not stop it.
             self._running[task := asyncio.create_task(self._settle(job))] = job
             task.add_done_callback(self._forget)
-            await asyncio.wait([task])
-            task.result()
-            await job.work.wait_over()  # An abandoned executor call still counts as a running job.
-            self._gate.leave(job)
+            try:
+                await asyncio.wait([task])
+                task.result()
+                await job.work.wait_over()  # An abandoned executor call still counts as running.
+            finally:
+                # A cancelled worker's job may still drain, while other queues use the gate.
+                task.add_done_callback(partial(self._leave_gate, job))
+
+    def _leave_gate(self, job: Job, _: object) -> None:
+        self._gate.leave(job)
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         mark_retrieved(task)

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
 from coord.model.types import ReadLevel
 from coord.model.work_queues import ITEM
 from coord_client._session.values import Node
-from coord_client.recipes.deliveries import Claims, attempts_of
+from coord_client.recipes.deliveries import Claims
 from coord_client.recipes.directory import Directory
 
 
@@ -30,19 +30,15 @@ class Retry(NamedTuple):
 
 
 def retries_of(
-    counts: Mapping[str, Node], claims: Claims, suspects: Mapping[str, int]
+    failed: Iterable[str], counts: Mapping[str, Node], claims: Claims, suspects: Mapping[str, int]
 ) -> deque[Retry]:
-    """Return those of the due items in ``counts`` that have lost their place, in order.
+    """Return the ``failed`` items, and the suspects that have also lost their place, in order.
 
     A suspect loses its place one attempt later than a failed item, because its first two crashes
     may be another job's. It has no backoff, so the start of its latest attempt stands in for that.
     """
-    retries = []
-    for name, count in counts.items():
-        if name in claims.backoffs and attempts_of(count) >= 2:
-            retries.append(Retry(name[:3], claims.backoffs[name], name))
-        elif suspects.get(name, 0) >= 3:
-            retries.append(Retry(name[:3], count.stat.ctime_ms, name))
+    retries = [Retry(it[:3], claims.backoffs[it], it) for it in failed]
+    retries += (Retry(it[:3], counts[it].stat.ctime_ms, it) for it in suspects if suspects[it] >= 3)
     return deque(sorted(retries))
 
 

@@ -2,18 +2,23 @@
 
 A crash ends all claims of a worker together, and costs each of its jobs an attempt. The records do
 not show which job was the cause. A *suspect* is an item whose latest attempt ended in this way, and
-whose next attempt is its third or a later one, or its last. Each ``run_forever`` runs one suspect
-at a time, so that the next crash hits no other suspect. Other jobs run beside it as usual.
+whose next attempt is its third or a later one, or its last. The ``run_forever`` calls of a client
+together run one suspect at a time, so that the next crash hits no other suspect. Other jobs run
+beside it as usual.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
+
+from coord_client._api.client import Client
 
 J = TypeVar("J")
 
-_ALONE_MS: Final = 60_000
+_ALONE_S: Final = 60.0
 """For how long a running suspect holds up the others. It may be a job that runs for hours."""
 
 
@@ -26,20 +31,14 @@ def is_suspect(attempts: int, max_attempts: float) -> bool:
 
 
 class SuspectGate:
-    """Admits the suspects of one ``run_forever`` one at a time."""
+    """Admits the suspects of all queues of one client, one at a time."""
 
-    def __init__(self, clock_ms: Callable[[], int]) -> None:
-        self._clock_ms = clock_ms
-        self._is_claiming = False
+    def __init__(self) -> None:
+        self.is_closed = False
+        self.next_opening = asyncio.Event()
+        """Is set and replaced whenever the gate opens, which no watch reports."""
         self._job: object = None
-        self._opens_ms = 0
-
-    @property
-    def closed_s(self) -> float:
-        """For how long no suspect is admitted, unless the current one ends sooner."""
-        if self._is_claiming:
-            return _ALONE_MS / 1_000
-        return 0 if self._job is None else max(0, self._opens_ms - self._clock_ms()) / 1_000
+        self._timer: asyncio.TimerHandle | None = None
 
     def select(self, names: list[str], suspects: Mapping[str, int]) -> list[str]:
         """Remove the suspects from ``names``. ``suspects`` has the attempts of all in the queue.
@@ -47,24 +46,40 @@ class SuspectGate:
         If the gate is open, the suspect with the fewest attempts takes the place of the first. A
         job that kills its worker again therefore lets all other suspects go ahead.
         """
-        if not suspects or self.closed_s:
+        if not suspects or self.is_closed:
             return [it for it in names if it not in suspects]
         chosen = min(suspects, key=lambda it: (suspects[it], it))
         return list(dict.fromkeys(chosen if it in suspects else it for it in names))
 
     async def admit(self, claim: Callable[[], Awaitable[J]]) -> J | None:
         """Claim a suspect and close the gate, or return None if it is closed already."""
-        if self.closed_s:
+        if self.is_closed:
             return None
-        self._is_claiming = True
+        self.is_closed = True
         try:
             self._job = job = await claim()
-            self._opens_ms = self._clock_ms() + _ALONE_MS
-            return job
-        finally:
-            self._is_claiming = False
+        except BaseException:
+            self._open()
+            raise
+        self._timer = asyncio.get_running_loop().call_later(_ALONE_S, self._open)
+        return job
 
     def leave(self, job: object) -> None:
         """Record that the work on a job has ended. If it has closed the gate, the gate opens."""
         if job is self._job:
-            self._job = None
+            self._open()
+
+    def _open(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self.is_closed, self._job, self._timer = False, None, None
+        self.next_opening.set()
+        self.next_opening = asyncio.Event()
+
+
+_gates: Final[WeakKeyDictionary[Client, SuspectGate]] = WeakKeyDictionary()
+
+
+def gate_of(client: Client) -> SuspectGate:
+    """The gate that a client's queues share, because a crash ends the jobs of them all."""
+    return _gates.setdefault(client, SuspectGate())

@@ -56,7 +56,9 @@ class WorkQueue:
     :param path: The recipe's znode. All participants give the same path.
     :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     :param max_attempts: After how many failed deliveries an item becomes a dead letter. None means
-        no limit. Thousands of failed items slow :meth:`get` down.
+        no limit. Use 3 or more: with 2, one crash or expired session makes all of a worker's jobs
+        suspects, which :meth:`run_forever` runs one at a time. Thousands of failed items slow
+        :meth:`get` down.
     :param backoff_s: How many seconds a failed job waits. The wait doubles with each failure, up to
         a minute or this value, whichever is longer. A job's first retry keeps its place. Later
         ones go behind the jobs of their priority that were due when the wait ended. With 0, a
@@ -172,10 +174,10 @@ class WorkQueue:
         of a handler that has seen a request to stop, on its own hold or another.
 
         A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
-        third or a later one, or its last, is then a *suspect*. The call runs one suspect at a time
-        beside its other jobs, that with the fewest attempts first, so that a job that kills its
-        worker does not use up the attempts of the others. A suspect that has run for a minute
-        holds up no other.
+        third or a later one, or its last, is then a *suspect*. A client runs one suspect at a time
+        beside its other jobs, a queue's suspect with the fewest attempts first, so that a job that
+        kills its worker does not use up the attempts of the others. A suspect that has run for a
+        minute holds up no other.
 
         During an outage, the acknowledgement waits for as long as the job is held. After a
         shutdown has begun, it waits at most the client's ``request_timeout_s``.
@@ -258,7 +260,12 @@ class WorkQueue:
     async def dead_letters(
         self, limit: int | None = None, *, timeout_s: float | None = None
     ) -> list[DeadLetter]:
-        """Return the items that have used up their attempts, oldest first; at most ``limit``."""
+        """Return the items that have used up their attempts, oldest first.
+
+        Letters that this client may not read are left out, and at most ``limit`` of the others are
+        returned. A letter is no more readable than its item. If its consumer could not see the
+        item's password hashes, it may have fewer readers; give all participants the same ``acl``.
+        """
         if limit is not None:
             checked_int("limit", limit, 0)
         async with self._dir.timeout("dead letters of", timeout_s):
@@ -267,7 +274,9 @@ class WorkQueue:
     async def requeue(self, letter: DeadLetter, *, timeout_s: float | None = None) -> str:
         """Atomically turn a dead letter into a new item, and return its id.
 
-        Raises NoNodeError if the letter has been requeued or discarded already.
+        If the letter is less readable than the queue's znode ``dead``, the item is no more readable
+        than the letter. Raises NoAuthError if this client cannot copy the letter's readers then,
+        and NoNodeError if the letter has been requeued or discarded already.
 
         :param letter: An item that :meth:`dead_letters` returned.
         :param timeout_s: The time limit in seconds. None means the client's default.

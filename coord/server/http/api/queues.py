@@ -157,7 +157,9 @@ async def requeue_letter(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         await require_recipe(caller, path, QUEUE)
         letter = await _read_letter(caller, path, name)
-        steps = RecipeSteps(CallerChannel(caller), path, WORK_QUEUE)
+        steps = RecipeSteps(
+            CallerChannel(caller), path, WORK_QUEUE, None, lambda _: call.take_turn()
+        )
         item = None if letter is None else await _requeue(steps, letter)
     if item is None:
         raise _no_letter(path, name)
@@ -211,7 +213,8 @@ ENDPOINTS: Final = (
         obj({"path": PATH, "id": TEXT}),
         body=obj({"name": TEXT}),
         statuses=(201,),
-        notes="The move is atomic, and fails with 404 if the letter is gone.",
+        notes="The move is atomic, and fails with 404 if the letter is gone. If the letter is less"
+        " readable than `dead`, the item is no more readable than the letter.",
     ),
     Endpoint(
         "DELETE",

@@ -278,3 +278,12 @@ async def test_a_missing_dead_gets_the_acl_of_items_and_admits_every_consumer(
     await api.post(URL, await oldest(api), headers=login)
 
     assert acl_of(api, "/q/dead") == set(of_dead)
+
+
+async def test_a_requeued_letter_keeps_the_protection_of_its_item(api, client, queue):
+    await client.set_acl(item_of(await queue.get()), [ann()])
+    made = await api.post(URL, await oldest(api), headers=ANN)
+
+    await api.post("/v1/dead-letters/q", {"name": made["name"]}, headers=ANN)
+
+    assert acl_of(api, item_of(await queue.get())) == {ann()}
