@@ -173,9 +173,8 @@ class Work:
     An instance without a ``path``, such as that of a scheduler's runner, has no hold.
     """
 
-    def __init__(self, path: str = "", wake: Callable[[], None] = lambda: None) -> None:  # noqa: PLR0915
-        self.path = self.subject = path
-        self.wake: Final = wake
+    def __init__(self, path: str = "", wake: Callable[[], None] = lambda: None) -> None:
+        self.path, self.subject, self.wake = path, path, wake
         self.owner: Owner = None
         """The task or thread responsible for the work. None unless the work is in a WorkTable."""
         self.place = ""
@@ -210,9 +209,8 @@ class Work:
         or a thread that may belong to any of their jobs has seen a request to stop."""
         self.stop_task: Callable[[], None] | None = None
         """Set while a recipe runs the work in a task that it has not cancelled yet."""
-        self.slow_at = math.inf
-        """When to report that the work is slow to stop."""
-        self.is_overdue = False
+        self.slow_at, self.is_overdue = math.inf, False
+        """When to report that the work is slow to stop, and whether it has missed its deadline."""
         self.has_own_warning: Callable[[], bool] = lambda: False
         """Whether the recipe itself warns if the work does not stop in time."""
         self.is_left = False
