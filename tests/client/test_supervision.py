@@ -185,6 +185,8 @@ async def test_work_whose_own_thread_sees_the_leader_stop_is_not_done(cluster, r
         with ThreadPoolExecutor() as pool:
             while pool.submit(lambda: leadership.remaining_s).result():
                 await asyncio.sleep(0.001)
+        await asyncio.sleep(1)
+        await client.create("/saved")
 
     async with Client(cluster.connect_string, dial=cluster.dial, clock_ms=clock_ms) as client:
         election = LeaderElection(client, "/leader", "me")
@@ -193,7 +195,47 @@ async def test_work_whose_own_thread_sees_the_leader_stop_is_not_done(cluster, r
         await began.wait()
         task.cancel()
         await asyncio.wait([task])
+    assert "/saved" in cluster.nodes
     assert not await counts_as_done(cluster, recipe)
+
+
+@in_virtual_time
+async def test_a_worker_that_has_outlived_a_locks_block_drains(cluster):
+    async with client_of(cluster) as client:
+        async with Lock(client, "/lock") as hold:
+            task = asyncio.create_task(serve(client, "queue", lambda _: asyncio.sleep(2), 60))
+            await asyncio.sleep(0.5)
+            await hold.release()
+        task.cancel()
+        await asyncio.wait([task])
+    assert await counts_as_done(cluster, "queue")
+
+
+@in_virtual_time
+async def test_a_leader_that_polls_its_hold_saves_its_checkpoint_after_a_signal(cluster):
+    began = asyncio.Event()
+
+    async def save(hold):
+        async with Lock(client, "/cleanup"):
+            await asyncio.sleep(2)
+            await client.transaction().add(hold.guard()).create("/saved").commit()
+
+    async def work(hold):
+        try:
+            began.set()
+            while hold.is_held:
+                await asyncio.sleep(0)
+        finally:
+            await asyncio.create_task(save(hold))
+
+    with contextlib.suppress(KeyboardInterrupt):
+        async with client_of(cluster) as client:
+            task = asyncio.create_task(serve(client, "election", work))
+            await began.wait()
+            task.cancel()
+            raise KeyboardInterrupt
+    await asyncio.wait([task])
+    assert "/saved" in cluster.nodes
 
 
 @in_virtual_time

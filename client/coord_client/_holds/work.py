@@ -166,6 +166,10 @@ class Drain:
     has_stopped_part: bool = False
     """Whether a hold inside the work has been told to stop since the drain began."""
 
+    @property
+    def is_cut_short(self) -> bool:
+        return self.has_stopped_part or (self.has_begun and any(w.ends_drains for w in self.around))
+
 
 class Work:
     """The code that runs under one hold: its owner and the calls and threads that it starts.
@@ -204,9 +208,9 @@ class Work:
         """Whether a request to stop has reached the work, which may therefore have ended early."""
         self.drain: Drain | None = None
         """Set if a shutdown leaves it to the recipe when to tell the work to stop."""
-        self.ends_drains = False
-        """Whether the recipes inside must stop their work at once. The hold has ended under them,
-        or a thread that may belong to any of their jobs has seen a request to stop."""
+        self.ends_drains = self.is_seen_by_stranger = False
+        """Whether the hold has ended under the recipes inside, and whether a thread that may work
+        for any of their jobs has seen a request to stop."""
         self.stop_task: Callable[[], None] | None = None
         """Set while a recipe runs the work in a task that it has not cancelled yet."""
         self.slow_at, self.is_overdue = math.inf, False
@@ -231,9 +235,10 @@ class Work:
         self.own_workers: set[threading.Thread] = set()
         """The pool threads that the work was awaiting, without ``run_in_executor``, when an
         exception ended it."""
-        self.cancellations = 0
+        self.cancellations, self.is_cleanup = 0, False
         """The owner task's ``cancelling()`` count when the work began. The task may have ignored
-        those cancellations, so ``is_cancelled`` counts only later ones while the task runs."""
+        those cancellations, so ``is_cancelled`` counts only later ones while the task runs.
+        ``is_cleanup`` tells that an enclosing recipe had already cancelled its function."""
         self.cancelled_at = math.inf
         """Since when each check has found the owner cancelled, by ``time.monotonic``."""
         self.calls: set[ExecutorCall] = set()
@@ -250,13 +255,6 @@ class Work:
     @property
     def is_draining(self) -> bool:
         return self.drain is not None and self.drain.has_begun
-
-    @property
-    def is_drain_cut_short(self) -> bool:
-        if (drain := self.drain) is None or not drain.has_begun:
-            return False
-        running = (it for it in drain.around if not it.is_left)
-        return drain.has_stopped_part or any(it.ends_drains for it in running)
 
     @property
     def is_cancelled(self) -> bool:
@@ -277,7 +275,7 @@ class Work:
         """Record that the caller has learnt of the request to stop this work. A job or run in which
         that happens may end early too, unless it has made the request itself."""
         self.has_seen_stop = True
-        self.ends_drains |= self.owner is not None and not (running_loop() or _enclosing.get())
+        self.is_seen_by_stranger |= bool(self.owner) and not (running_loop() or _enclosing.get())
         for it in (*self.supervisors, *_enclosing.get()):
             if it.drain and (it.drain.has_begun or (self.owner and self in it.drain.around)):
                 it.has_seen_stop = True
@@ -493,6 +491,7 @@ class WorkTable:
         work.supervisors = tuple(
             it for it in _enclosing.get() if it.is_supervised and it is not work
         )
+        work.is_cleanup = any(it.is_cancelled_by_recipe and it.owner for it in work.supervisors)
         self._holds[work] = hold
         if self.is_stopping and owner is not self._stopper:
             # The older holds were told to stop, but the owner might check only this new hold.
@@ -641,7 +640,7 @@ class WorkTable:
         if not work.is_abandoned:
             self._holds.pop(work, None)
             self._deadlines.pop(work, None)
-            work.owner, work.parts, work.supervisors = None, (), ()
+            work.owner, work.parts, work.supervisors, work.is_seen_by_stranger = None, (), (), False
             work.older.clear()
 
     def _stays(self, work: Work) -> bool:
@@ -793,8 +792,7 @@ class WorkTable:
         is_late = waited_s >= min(_NOTICE_S, self.stop_timeout_s / 2)
         for work in self._counted():
             # A recipe cancels its own work, and a second cancellation would end the cleanup.
-            is_cleanup = work.cancellations > 0 and bool(work.supervisors)
-            is_stopping = work.is_left or work.is_cancelled or is_cleanup
+            is_stopping = work.is_left or work.is_cancelled or work.is_cleanup
             is_noticed = is_late or (self._is_interrupted and not work.supervisors)
             if not self.is_at_work(work):
                 self.leave(work, None, is_ordinary=False)

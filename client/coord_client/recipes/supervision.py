@@ -51,7 +51,9 @@ async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Ab
     state.stop_task = partial(_stop, hold, task, told)
     try:
         await asyncio.wait([task, told], return_when=asyncio.FIRST_COMPLETED)
-        is_stopping = not task.done() or state.is_cancelled_by_recipe or state.is_drain_cut_short
+        is_stopping = not task.done() or state.is_cancelled_by_recipe
+        if (it := state.drain) is not None:  # Work that has returned may have done so early.
+            is_stopping |= it.is_cut_short or any(w.is_seen_by_stranger for w in it.around)
     finally:
         if is_stopping:
             hold.tell_to_stop()
@@ -111,7 +113,7 @@ async def drain(
         for task, hold in draining.copy().items():
             assert hold.work.drain is not None
             hold.work.drain.has_begun = True
-            if not task.done() and (hold.work.is_drain_cut_short or now() >= deadline):
+            if not task.done() and (hold.work.drain.is_cut_short or now() >= deadline):
                 stop(task, draining.pop(task))
         return all(task.done() for task in tasks)
 

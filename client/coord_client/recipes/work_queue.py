@@ -171,7 +171,8 @@ class WorkQueue:
         If a job is lost, ``is_held`` turns False and its handler is cancelled. At a shutdown, the
         call claims no more jobs, and does the same to the handlers that outlast ``drain_s``. It
         waits for them, and returns their jobs without using up an attempt. It also returns the job
-        of a handler that has seen a request to stop, on its own hold or another.
+        of a handler that has seen a request to stop, on its own hold or another, and all jobs once
+        an unknown thread has seen one on a hold around this call.
 
         A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
         third or a later one, or its last, is then a *suspect*. A client runs one suspect at a time
