@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import ipaddress
+import re
 from typing import Final
 
 from coord.model import acl
@@ -18,6 +19,14 @@ PERMISSIONS: Final = {
     "w": acl.WRITE,
     "a": acl.ADMIN,
 }
+
+
+def parse_typed(text: str) -> Acl:
+    """Parse one entry that a user has typed. A list, as zkCli writes it, is refused: ``parse``
+    could take it for one name, which would match nobody."""
+    if _LIST.search(text):
+        raise BadArgumentsError(f"{text!r} has several entries: give each entry separately")
+    return parse(text)
 
 
 def parse(text: str) -> Acl:
@@ -107,3 +116,8 @@ _CHECKS: Final = {
     "sasl": _sasl,
     "x509": _x509,
 }
+_LIST: Final = re.compile(
+    rf"(:[cdrwa]+[,;\s]+\w+|(?<!\\),\s*({'|'.join(_CHECKS)})):.*:", re.IGNORECASE
+)
+"""The start of a second entry: any scheme after permissions, or a known scheme after a comma. In a
+certificate's subject, a comma is either escaped or followed by NAME=."""

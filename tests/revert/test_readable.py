@@ -145,6 +145,12 @@ def test_an_edited_file_is_rejected_or_read_as_the_json_module_reads_it(at, remo
         assert read(json.dumps(json.loads(text))) == export
 
 
+def test_a_stored_name_that_looks_like_a_list_of_acl_entries_is_read():
+    text = write(SAMPLE._replace(znodes={"/": Entry(acl=OPEN)})).decode()
+    (entry,) = read(text.replace("world:", "sasl:bob:r,world:")).znodes["/"].acl
+    assert entry == Acl(ALL, "sasl", "bob:r,world:anyone")
+
+
 def test_an_integer_may_be_written_with_a_decimal_point():
     assert read(TEXT.replace("5000", "5000.0")) == SAMPLE
 

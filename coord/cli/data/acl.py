@@ -22,7 +22,7 @@ class EntryType(click.ParamType[Acl]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Acl:
         try:
-            return acl_syntax.parse(str(value))
+            return acl_syntax.parse_typed(str(value))
         except BadArgumentsError as error:
             self.fail(str(error), param, ctx)
 

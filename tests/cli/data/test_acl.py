@@ -49,11 +49,14 @@ def _run(
         ("ip:10.0.0.0/8:rw", Acl(3, "ip", "10.0.0.0/8")),
         ("ip:fe80::1:w", Acl(2, "ip", "fe80::1")),
         ("x509:CN=app,O=x:r", Acl(1, "x509", "CN=app,O=x")),
+        ("x509:CN=hello world:r", Acl(1, "x509", "CN=hello world")),
+        ("x509:CN=urn:a,O=x:y:r", Acl(1, "x509", "CN=urn:a,O=x:y")),
+        (r"x509:O=x\, ip:1:r", Acl(1, "x509", r"O=x\, ip:1")),
     ],
 )
 def test_acl_entries_are_parsed_and_formatted(text: str, entry: Acl) -> None:
     """The syntax is scheme:id:perms, and the id may contain colons."""
-    assert acl_syntax.parse(text) == entry
+    assert acl_syntax.parse_typed(text) == entry
     assert acl_syntax.parse(acl_syntax.shown(entry)) == entry
 
 
@@ -73,6 +76,11 @@ def test_acl_entries_are_parsed_and_formatted(text: str, entry: Acl) -> None:
         (f"digest:{SUPER[5:]}:r", "coord acl digest USER"),
         ("ip:10.0.0:r", "an address or a network"),
         ("x509::r", "subject"),
+        ("sasl:bob:cdrwa,world:anyone:r", "give each entry separately"),
+        ("world:anyone:r, auth::cdrwa", "give each entry separately"),
+        ("x509:CN=web,O=x:cdrwa x509:CN=ops:r", "give each entry separately"),
+        ("sasl:bob:cdrwa,wrold:anyone:r", "give each entry separately"),
+        ("sasl:bob,sasl:ann:r", "give each entry separately"),
     ],
 )
 def test_wrong_entry_is_a_usage_error(text: str, complaint: str) -> None:
