@@ -38,7 +38,7 @@ def of_writing_acls(
         then, now, *_ = written[path]
         if not now:
             refilled.add(parent_of(path))
-        if then and (granted := _beyond(then.acl, than)):
+        if then and (granted := beyond(then.acl, than)):
             found[_BY_ORIGIN[origin]].add(path, granted)
     for path, granted in open_now.items():
         yield
@@ -50,7 +50,7 @@ def of_writing_acls(
     return [it for it in found.values() if it.count]
 
 
-def _beyond(acl: tuple[Acl, ...], than: tuple[Acl, ...]) -> list[Acl]:
+def beyond(acl: tuple[Acl, ...], than: tuple[Acl, ...]) -> list[Acl]:
     """What ``acl`` grants beyond ``than``. If that is unreadable, only ``world`` is reported."""
     return gained(acl, than) if than else for_everyone(acl)
 
@@ -74,7 +74,7 @@ def of_keeping_acls(past: Past, root: str, written: Mapping[str, Changed]) -> St
             (others if is_routine else found).add(path, granted)
             continue
         last = past.last_acls.get(path)
-        if znode.then and last is not None and (granted := _beyond(znode.then.acl, last)):
+        if znode.then and last is not None and (granted := beyond(znode.then.acl, last)):
             reopened.add(path, granted)
     return [it for it in (reopened, found, others) if it.count]
 

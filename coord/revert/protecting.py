@@ -87,7 +87,7 @@ def acls_of(
             continue
         parent = parent_of(path)
         above = past.around.get(parent) or past.znodes.get(parent)
-        original = past.former_acls.get(parent, above.then.acl if above and above.then else ())
+        original = past.former_acl(parent)
         acl = above.now.acl if above and above.now else handed_down.get(parent, ())
         # Another path or cluster says nothing about the ancestors of the subtree.
         is_known = trusts_source and original and not (past.is_foreign and len(parent) < len(root))

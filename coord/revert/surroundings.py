@@ -185,26 +185,69 @@ async def _read_parent(ask: Ask, past: Past, root: str) -> None:
 
 
 async def read_former_acls(
+    ask: Ask,
     read: Callable[..., Awaitable[Past]],
     past: Past,
     root: str,
+    until: int,
     run: Callable[[Steps[Any]], Awaitable[Any]],
 ) -> None:
     """Complete a ``past`` that restores each znode as it was at its own delete. A parent may have
     been protected between two of those deletes, which its target state does not show. ``read``
-    takes ``recursive``, and reads what changed between the first and the last delete."""
+    takes ``recursive``, and reads what changed between the first and the last delete, which is at
+    revision ``until``."""
     with suppress(NoAuthError):
         between = await read(recursive=await run(_has_protected_parent(past, root)))
         await run(_add_former_acls(past, root, between))
+    # ``between`` lacks a parent's ACL if the parent was created or opened after the first delete.
+    for parent, start in (await run(_stricter_parents(past))).items():
+        with suppress(NoAuthError, NoNodeError):
+            later = await _acls_between(ask, parent, start, until)
+            past.former_acls[parent] = tuple(dict.fromkeys((*past.former_acl(parent), *later)))
+
+
+def _stricter_parents(past: Past) -> Steps[dict[str, int]]:
+    """Return the parents whose ACL may have changed and seems stricter than a missing child's, each
+    with the earliest revision at which such a child can have been deleted."""
+    found: dict[str, int] = {}
+    for path, (then, now, *_) in past.znodes.items():
+        yield
+        parent = parent_of(path)
+        above = past.around.get(parent) or past.znodes.get(parent)
+        may_differ = above and above.then and _may_have_other_acl(above.then, past)
+        if then and not now and may_differ and gained(then.acl, past.former_acl(parent)):
+            start = max(then.stat.czxid, past.since)
+            found[parent] = min(start, found.get(parent, start))
+    return found
+
+
+def _may_have_other_acl(state: State, past: Past) -> bool:
+    """Whether the path of this znode may have had another ACL since ``past.since``."""
+    return bool(state.stat.aversion) or state.stat.czxid > past.since
+
+
+async def _acls_between(ask: Ask, path: str, start: int, until: int) -> list[Acl]:
+    """Return the entries of all the ACLs that ``path`` had from revision ``start`` to ``until``."""
+    found: dict[Acl, None] = {}
+    before = until + 1
+    while before:
+        scope = {"path": path, "before": before, "omit_values": True}
+        changes, _, before = await ask(rq.Admin(rq.HISTORY, scope))
+        for change in changes:
+            found |= dict.fromkeys(Acl(*it) for it in change["acl"])
+            if change["revision"] <= start:
+                return list(found)
+    return list(found)
 
 
 def _has_protected_parent(past: Past, root: str) -> Steps[bool]:
-    """Whether a missing znode is more open than a parent below ``root`` whose ACL was ever set."""
+    """Whether a missing znode is more open than a parent below ``root`` whose ACL has changed."""
     for path, (then, now, *_) in past.znodes.items():
         yield
         parent = past.znodes.get(parent_of(path)) if len(parent_of(path)) > len(root) else None
         above = parent.then if parent else None
-        if then and not now and above and above.stat.aversion and gained(then.acl, above.acl):
+        may_differ = above and _may_have_other_acl(above, past)
+        if then and not now and above and may_differ and gained(then.acl, above.acl):
             return True
     return False
 

@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from coord.bulk.consent import paths_of
 from coord.model import requests as rq
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, READ_ONLY, WRITE, Acl
 from coord.model.authorization import acl_allows
-from coord.model.errors import BadArgumentsError
+from coord.model.errors import BadArgumentsError, NoNodeError
 from coord.model.exposure import newly_granted
 from coord.model.paths import parent_of
 from coord.model.steps import to_end
-from coord.revert.past import EMPTY
+from coord.revert.deletes import add_deleted
+from coord.revert.exclusions import Exclusions
+from coord.revert.moment import Moment
+from coord.revert.past import EMPTY, read_past
 from coord.revert.plan import plan_revert
 from coord.revert.revisions import read_revisions
 from coord.revert.saved import Saved, compare
+from coord.revert.surroundings import read_former_acls, read_surroundings
 from coord.revert.writes import operation_count, writes_of
+from tests.support.node.accounts import logged_in
+from tests.support.node.single import Single
 
 pytestmark = pytest.mark.slow
 
@@ -429,3 +436,71 @@ def test_an_undo_recreates_nothing_open_in_a_folder_that_was_protected_since(acl
 def test_an_undo_names_a_way_to_recreate_a_znode_whose_folder_has_other_users_now():
     with pytest.raises(BadArgumentsError, match="a revert to revision 1 with allow_open writes"):
         undo_after_protecting((ANN, EVE), is_own=False)
+
+
+STRICT = (Acl(ALL & ~WRITE, "world", "anyone"),)
+"""A stricter ACL than OPEN, with which the caller can do all that a restore needs."""
+
+
+async def plan_of_deletes(client, since, until):
+    """Plan "Restore together" as the HTTP API does with ``deleted_until``."""
+
+    async def ask(request):
+        reply = client.call(request)
+        if reply.code == NoNodeError.code:
+            raise NoNodeError("no such znode")
+        assert reply.code == 0, reply
+        return reply.body
+
+    async def run(steps):
+        return to_end(steps)
+
+    read = partial(read_past, ask, "/app", on_page=lambda _: None)
+    deleted = await read(Moment(since), True, until=until, deletes=True)
+    past = to_end(add_deleted(await read(Moment(until), True), deleted, "/app"))
+    await read_former_acls(ask, partial(read, Moment(since), until=until), past, "/app", until, run)
+    flags = {"recursive": True, "counters": False, "keep_acls": False}
+    await read_surroundings(ask, past, "/app", excluded=Exclusions(), proven=(), **flags)
+    return to_end(plan_revert(past, "/app", only_missing=True, **flags))
+
+
+CHANGES = st.lists(st.tuples(st.integers(0, 2), st.sampled_from([STRICT, OPEN, None])), max_size=8)
+"""Each gives the znode at a depth an ACL, creating it if need be, or deletes its subtree."""
+
+
+@settings(max_examples=200, deadline=None)
+@given(CHANGES, CHANGES)
+@example([(0, OPEN)], [(2, OPEN), (2, None), (1, STRICT), (1, None)])
+@example([], [(1, OPEN), (1, None), (0, STRICT)])
+@example([(2, OPEN)], [(1, None), (1, STRICT), (1, None)])
+@example([(1, STRICT)], [(1, OPEN), (2, OPEN), (2, None), (1, STRICT), (1, None)])
+def test_restoring_deletes_reopens_no_znode_whose_parent_was_protected_after_its_delete(
+    earlier, later
+):
+    """The history is a server's. A znode loses permissions only below a stricter parent."""
+    single, chain = Single(), ["/app", "/app/a", "/app/a/a"]
+    client, tree = logged_in(single, b"ann:secret"), {}
+    for changes in (earlier, later):
+        since, at_delete = single.node.reader.revision, {}
+        for depth, acl in changes:
+            for path in chain[: depth + 1] if acl else reversed(chain[depth : len(tree)]):
+                if not acl:
+                    at_delete[path] = tree.pop(path), tree.get(parent_of(path), OPEN)
+                    assert client.call(rq.Delete(path, -1)).code == 0
+                elif path not in tree:
+                    tree[path] = acl
+                    assert client.call(rq.Create(path, b"", acl, 0, 0)).code == 0
+                elif path == chain[depth]:
+                    tree[path] = acl
+                    assert client.call(rq.SetAcl(path, acl, -1)).code == 0
+
+    plan = asyncio.run(plan_of_deletes(client, since, single.node.reader.revision))
+
+    created = {it.path: it.znode.then.acl for it in plan.items if it.action == "create"}
+    assert at_delete.keys() - tree.keys() - created.keys() <= {"/app/a/a"}
+    for path, acl in created.items():
+        last, parent_then = at_delete[path]
+        parent_now = (tree | created).get(parent_of(path), OPEN)
+        assert acl == last if parent_now == OPEN else acl in (last, parent_now)
+        if parent_then == OPEN:
+            assert not newly_granted(acl, parent_now)

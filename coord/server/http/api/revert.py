@@ -274,7 +274,7 @@ async def _read_history(
         between = partial(
             read_past, ask, path, Moment(revision), on_page=history.check_size, until=until
         )
-        await read_former_acls(between, past, path, call.run)
+        await read_former_acls(history.ask_other, between, past, path, until, call.run)
     if path not in past.znodes and not history.exists(path):
         raise never_existed(path, past)
     return past

@@ -612,3 +612,20 @@ async def test_undoing_several_deletes_respects_a_protection_between_them(api, f
     await carried_out(api, "/app", revision=good, deleted_until=last, only_missing=True)
 
     assert api.single.node.reader.acl(child)[0] == stricter
+
+
+@pytest.mark.parametrize("is_protected_first", [False, True])
+async def test_undoing_several_deletes_respects_the_acl_of_a_newer_folder(api, is_protected_first):
+    """A znode stays more open than its folder only if it was created so."""
+    stricter = (Acl(ALL & ~WRITE, "world", "anyone"),)
+    good, protect = made(api), [rq.SetAcl("/app/new", stricter, -1)]
+    child = [rq.Create("/app/new/pw", b"", OPEN, 0, 0), *deletes("/app/new/pw")]
+    write(api, *deletes("/app/a"), rq.Create("/app/new", b"", OPEN, 0, 0))
+    write(api, *(protect + child if is_protected_first else child + protect))
+    last = write(api, *deletes("/app/new"))
+
+    await carried_out(api, "/app", revision=good, deleted_until=last, only_missing=True)
+
+    assert api.single.node.reader.acl("/app/new/pw")[0] == (
+        OPEN if is_protected_first else stricter
+    )
