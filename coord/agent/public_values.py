@@ -3,19 +3,57 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from coord.model.acl import READ, Acl
-from coord.model.errors import NoAuthError, NoNodeError
+from coord.model.errors import NoAuthError, NoNodeError, OperationTimeoutError
 from coord.model.exposure import newly_granted
+from coord.model.paths import parent_of
+from coord.model.requests import GetAcl
+from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord_client import CachedNode, Client
+from coord_client._runtime.files import Owner
+from coord_client._session.operations import Kind
 
 PRIVATE_MODE: Final = 0o600
 _EVERYONE_READS: Final = (Acl(READ, "world", "anyone"),)
 _AT_ONCE: Final = 256
 """The maximum number of concurrent reads."""
+
+
+def private_mode(owner: Owner | None) -> int:
+    """The mode of a new file with a protected value. A group that ``owner`` names may read it."""
+    return PRIVATE_MODE if owner is None or owner[1] == -1 else 0o640
+
+
+async def will_be_public(client: Client, absent: Iterable[str]) -> bool:
+    """Whether everyone may read the nearest existing ancestor of each path, whose ACL a new znode
+    inherits. Raises CoordError if the cluster does not answer."""
+    seen = set()
+    for path in map(client.server_path, absent):
+        ancestor = parent_of(path)
+        while ancestor not in seen:
+            seen.add(ancestor)
+            try:
+                if newly_granted(_EVERYONE_READS, await _acl_of(client, ancestor)):
+                    return False
+            except NoAuthError:
+                return False
+            except NoNodeError:
+                ancestor = parent_of(ancestor)
+    return True
+
+
+async def _acl_of(client: Client, server_path: str) -> list[Acl]:
+    """Read an ACL with a raw request, which can reach znodes above the chroot."""
+    try:
+        async with asyncio.timeout(client.limit_s(None)):
+            reply = await client.submit(GetAcl(server_path, ReadLevel.SESSION), Kind.READ)
+    except TimeoutError:
+        raise OperationTimeoutError(f"the request for {server_path} timed out") from None
+    return [Acl(*entry) for entry in reply.body[0]]
 
 
 class PublicValues:

@@ -65,16 +65,23 @@ def replace_file(
     temporary = path.with_name(TEMPORARY_PREFIX + os.urandom(8).hex())
     lost = ["hard links"] if old is not None and old.st_nlink > 1 and like is None else []
 
+    # The group's permissions are meant for the group in ``owner``, so they are set after it.
+    is_deferred = old is None and owner is not None and owner[1] != -1
+
     def opener(name: str, flags: int) -> int:
-        return os.open(name, flags, mode, dir_fd=dir_fd)
+        return os.open(name, flags, 0o600 if is_deferred else mode, dir_fd=dir_fd)
 
     try:
+        if is_deferred:
+            mode = _masked(mode, temporary, dir_fd)
         with open(temporary, "xb", opener=opener) as file:
             file.write(data)
             file.flush()
             _set_owner(file.fileno(), owner)
             if old is not None:
                 lost += _copy_metadata(file.fileno(), old, owner, _attributes(source, dir_fd))
+            elif is_deferred and sys.platform != "win32":
+                os.fchmod(file.fileno(), mode)
             os.fsync(file.fileno())
         os.replace(temporary, path, src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
     except BaseException as error:
@@ -87,6 +94,17 @@ def replace_file(
     if lost:
         text = "replacing %s did not keep its %s; writing it in place would"
         logging.getLogger("coord_client").warning(text, path, ", ".join(lost))
+
+
+def _masked(mode: int, unused: Path, dir_fd: int | None) -> int:
+    """Return ``mode`` less the umask, by creating an empty file. ``os.umask`` cannot read the umask
+    without changing it for all threads."""
+    fd = os.open(unused, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=dir_fd)
+    try:
+        return stat.S_IMODE(os.fstat(fd).st_mode)
+    finally:
+        os.close(fd)
+        os.unlink(unused, dir_fd=dir_fd)
 
 
 def overwrite_file(

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coord.agent.public_values import PRIVATE_MODE
+from coord.agent.public_values import PRIVATE_MODE, private_mode
 from coord.agent.shell import failure_of
 from coord.agent.state import state_path, write_in_thread
 from coord.file_lookup import exists
@@ -135,7 +135,7 @@ class Destination:
 
     def _install(self, new: Rendering) -> None:
         install = overwrite_file if self.in_place else replace_file
-        default = _PUBLIC_MODE if new.is_public else PRIVATE_MODE
+        default = _PUBLIC_MODE if new.is_public else private_mode(self.owner)
         mode = default if self.mode is None else self.mode
         install(self.path, new.data, mode=mode, owner=self.owner)
 

@@ -203,6 +203,11 @@ class Sources:
         """The existing znodes that the last rendering read with get()."""
         return [node for node in self._nodes.values() if node is not None]
 
+    @property
+    def absent(self) -> list[str]:
+        """The paths for which get() found no znode in the last rendering."""
+        return [path for path, node in self._nodes.items() if node is None]
+
     async def _keep(self, used: set[Key]) -> None:
         """Drop the watches and state that ``used`` does not need."""
         self._used = used

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn
 
-from coord.agent.public_values import PublicValues
+from coord.agent.public_values import PublicValues, will_be_public
 from coord.agent.render import ipvs
 from coord.agent.render.destination import Destination, Rendering, write
 from coord.agent.render.drift import Drift, fingerprint
@@ -327,7 +327,11 @@ class _Renderer:
         if needs_acls and not await public.read(self._sources.nodes):
             data = await self._sources.render()
             await public.read(self._sources.nodes)
-        return Rendering(data, all(node in public for node in self._sources.nodes))
+        is_public = all(node in public for node in self._sources.nodes)
+        # The file keeps its mode when an absent znode is created later.
+        if is_public and (absent := self._sources.absent):
+            is_public = needs_acls and await will_be_public(self._client, absent)
+        return Rendering(data, is_public)
 
     @property
     def _is_trial(self) -> bool:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coord.agent.public_values import PRIVATE_MODE
+from coord.agent.public_values import PRIVATE_MODE, private_mode
 from coord.cli.mirror.plan import Files, Special, Step, is_excluded
 from coord.model.limits import DATA_BYTES_MAX
 from coord.model.paths import ROOT, check_path, join, name_of, parent_of
@@ -206,7 +206,7 @@ class Directory:
                 copy = Path(path.name + BACKUP_SUFFIX)
                 replace_file(copy, file.read(), mode=PRIVATE_MODE, dir_fd=parent_fd, like=path)
         write = overwrite_file if options.in_place else replace_file
-        default = 0o666 if step.is_public else PRIVATE_MODE
+        default = 0o666 if step.is_public else private_mode(options.owner)
         mode = default if options.mode is None else options.mode
         write(path, data, mode=mode, dir_fd=parent_fd, owner=options.owner)
 

@@ -67,7 +67,8 @@ def file_options(function: Callable[..., Any]) -> Callable[..., Any]:
             metavar="OCTAL",
             callback=_mode,
             help="Permissions of a new file, less the umask. By default, a new file gets 600 if it"
-            " holds a value that world:anyone may not read. An existing file keeps its own.",
+            " holds a value that world:anyone may not read, or 640 if --owner also names a group."
+            " An existing file keeps its own.",
         ),
     ):
         function = option(function)

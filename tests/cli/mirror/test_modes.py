@@ -78,12 +78,45 @@ def test_pull_keeps_the_mode_of_an_existing_file_and_gives_it_to_the_backup(ann)
         ("{% for it in children('/m') %}{{ get('/m/' ~ it) }}{% endfor %}", [], 0o600),
         ("{{ get('/m/key') }}", ["--in-place", "--check", "true"], 0o600),
         ("{{ get('/m/key') }}", ["--mode", "640"], 0o640),
-        ("{{ get('/m/site') }} {{ get('/m/none', '') }} {{ children('/m') }}", [], 0o644),
+        ("{{ get('/m/site') }} {{ children('/m') }}", [], 0o644),
+        ("{{ get('/m/site/none', '') }} {{ get('/none/a/b', '') }}", [], 0o644),
+        ("{{ get('/m/none', '') }}", [], 0o600),
+        ("{{ get('/none', '') }} {{ get('/m/none/a/b', '') }}", [], 0o600),
     ],
 )
 def test_render_makes_a_new_file_with_a_protected_value_private(text, flags, mode):
     render(text, *flags)
     assert modes() == {"conf": mode}
+
+
+@pytest.mark.parametrize(("chroot", "mode"), [("/m/none", 0o600), ("/none", 0o644)])
+def test_the_ancestor_of_an_absent_znode_can_be_above_the_chroot(coord_cluster, chroot, mode):
+    render("{{ get('/key', '') }}", "--hosts", coord_cluster.hosts + chroot)
+    assert modes() == {"conf": mode}
+
+
+@pytest.mark.parametrize(
+    ("owner", "umask", "mode"),
+    [("{}:{}", 0o022, 0o640), (":{1}", 0o022, 0o640), ("{}", 0o022, 0o600), (":{1}", 0o077, 0o600)],
+)
+def test_a_group_that_the_owner_option_names_may_read_a_protected_value(owner, umask, mode):
+    os.umask(umask)
+    owner = owner.format(os.getuid(), os.getgid())
+    once(f"pull /m out --exclude site --owner {owner}")
+    render("{{ get('/m/key') }}", "--owner", owner)
+    assert modes() == {"key": mode, "conf": mode}
+
+
+def test_the_writers_own_group_cannot_read_a_file_that_is_meant_for_another(monkeypatch):
+    seen, fchown = set(), os.fchown
+
+    def record(fd, *ids):
+        seen.add(os.fstat(fd).st_mode & 0o777)
+        fchown(fd, *ids)
+
+    monkeypatch.setattr(os, "fchown", record)
+    once(f"pull /m out --owner :{os.getgid()}")
+    assert (seen, modes()) == ({0o600}, {"key": 0o640, "site": 0o664})
 
 
 def test_protected_service_instances_do_not_make_a_rendered_file_private(ann):
