@@ -50,11 +50,15 @@ class _Mirror:
     _warned: set[str] = field(default_factory=set)
     _unreadable: list[str] = field(default_factory=list)
     _hidden: list[str] = field(default_factory=list)
+    _reopening: list[str] = field(default_factory=list)
 
     async def run_once(self) -> int:
         """Copy the changes once. Return the exit code of the reload command, or 0. If that is 0 and
-        a znode was unreadable or a hidden entry was skipped, raise a CoordError."""
+        a znode was unreadable or an entry was skipped, raise a CoordError."""
         code = await self._pass()
+        if code == exits.OK and self._reopening:
+            names = listed(self._reopening, len(self._reopening))
+            raise BadArgumentsError(f"entries that would reopen a znode were not copied: {names}")
         if code == exits.OK and self._hidden:
             names = listed(self._hidden, len(self._hidden))
             raise BadArgumentsError(f"hidden entries were not copied: {names}")
@@ -100,6 +104,7 @@ class _Mirror:
         if plan.problems:
             raise BadArgumentsError("; ".join(plan.problems))
         self._unreadable, self._hidden = plan.unreadable, plan.hidden
+        self._reopening = list(plan.reopening)
         warnings = plan.warnings + [
             f"skipping {path}: permission denied, so its local copy stays as it is; grant READ on"
             " it, or leave it out with --exclude"
@@ -109,6 +114,11 @@ class _Mirror:
             f"skipping {name}: a hidden entry can hold secrets; copy it with --hidden, or leave it"
             " out with --exclude '.*'"
             for name in plan.hidden
+        ]
+        warnings += [
+            f"skipping {name}: {path} would be more open than when it was deleted; create that"
+            " znode with its ACL first, with `coord create --acl`"
+            for name, path in plan.reopening.items()
         ]
         for warning in warnings:
             if warning not in self._warned:
@@ -245,6 +255,8 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     yet is named and skipped, and --once then fails.
 
     New znodes copy their parent's ACL, and you get any permission that you lack, except admin.
+    If a znode would then be more open than when it was deleted, its file is named and skipped, and
+    --once fails.
 
     \b
     Example:

@@ -56,6 +56,9 @@ class Plan:
     """The paths of the znodes that cannot be copied. The steps copy the others."""
     hidden: list[str] = field(default_factory=list)
     """The hidden entries that have no znode, and do not get one."""
+    reopening: dict[str, str] = field(default_factory=dict)
+    """The entries that are left out because a znode would be more open than when it was deleted,
+    each with the path of that znode."""
 
 
 def below(root: str, name: str) -> str:

@@ -7,6 +7,7 @@ import contextlib
 import os
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,13 +18,15 @@ from coord.cli.mirror import plan
 from coord.cli.mirror.directory import Directory, Options
 from coord.cli.mirror.omissions import Omissions, find_omissions
 from coord.cli.mirror.plan import Files, Plan, Special, Step, below
+from coord.cli.mirror.reopening import Reopening
 from coord.file_lookup import exists
 from coord.model.acl import Acl
 from coord.model.errors import CoordError, NoAuthError, NoNodeError, OperationTimeoutError
 from coord.model.inherit_rules import INHERITED
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
-from coord.model.paths import ROOT, parent_of
-from coord.model.requests import Create, GetAcl
+from coord.model.paths import ROOT, is_inside, parent_of
+from coord.model.requests import Create, GetAcl, Request
+from coord.revert.names import ancestors_of
 from coord_client import CachedNode, Client, CreateMode, ReadLevel, TreeCache
 from coord_client._api.subtree import create_above
 from coord_client._session.operations import Kind
@@ -239,11 +242,50 @@ class Push(Transfer):
         self._inherit = inherit
         self._hosts = hosts
         self._is_emptying = False
+        self._reopening = Reopening(partial(self._send, kind=Kind.READ))
+        self._deleted: set[str] = set()
+        """The server paths of the files' deleted znodes whose last ACL is yet to be read."""
+        self._is_unblocked = False
+        """Whether a znode that this push must not create has been created since the last pass."""
+        cache.on_change(self._on_change)
+
+    def _on_change(self, update: CacheUpdate) -> None:
+        for change in update.changes:
+            path = self._client.server_path(change.path)
+            if change.new is not None:
+                self._deleted.discard(path)
+                self._is_unblocked |= self._reopening.forget(path)
+            elif self._name(change.path) in (self._files or ()):
+                self._deleted.add(path)
 
     async def prepare(self) -> Plan:
         """Compare the two sides, once the cache includes this client's earlier writes."""
         await self._cache.wait_for()
-        return await asyncio.to_thread(self._compare)
+        self._is_unblocked = False
+        made = await asyncio.to_thread(self._compare)
+        if not made.problems:
+            await self._leave_out_reopening(made)
+        return made
+
+    async def _leave_out_reopening(self, made: Plan) -> None:
+        """Remove the steps that would reopen a deleted znode, or create one below it."""
+        root = self._client.server_path(self._cache.path)
+        new = {below(root, it.name): it.name for it in made.steps if it.action == "create"}
+        if not (found := await self._reopening.find(new)):
+            return
+        left_out = set()
+        for path, name in new.items():
+            if top := min(found & {path, *ancestors_of(path)}, default=""):
+                left_out.add(name)
+                if top == path or name == ROOT:
+                    is_reachable = is_inside(top, self._client.server_path(ROOT))
+                    shown = (
+                        self._client.client_path(top)
+                        if is_reachable
+                        else f"{top} (above the chroot)"
+                    )
+                    made.reopening[name[1:] or str(self._directory.root)] = shown
+        made.steps = [it for it in made.steps if it.name not in left_out]
 
     def _compare(self) -> Plan:
         self._files = self._directory.scan_source()
@@ -298,13 +340,13 @@ class Push(Transfer):
                 lambda it: self._send(Create(it, b"", acl, mode, 0), Kind.WRITE), path
             )
 
-    async def _send(self, request: Create | GetAcl, kind: Kind) -> tuple[Any, ...]:
+    async def _send(self, request: Request, kind: Kind) -> tuple[Any, ...]:
         """Send a raw request, which can reach znodes above the chroot."""
         try:
             async with asyncio.timeout(self._client.limit_s(None)):
                 return (await self._client.submit(request, kind)).body
         except TimeoutError:
-            raise OperationTimeoutError(f"the request for {request.path} timed out") from None
+            raise OperationTimeoutError(f"a request for {self._cache.path} timed out") from None
 
     def _batches(self, steps: list[Step]) -> Iterator[list[Step]]:
         batch: list[Step] = []
@@ -344,12 +386,21 @@ class Push(Transfer):
         return below(self._cache.path, step.name)
 
     async def wait_changed(self) -> None:
-        """Poll until the files change. Then wait a limited time for them to settle."""
+        """Poll until the files change, or a refused znode is created. Then wait a limited time for
+        the files to settle."""
         previous, unsettled = self._files, 0
         while unsettled < SETTLE_POLLS_MAX:
             await asyncio.sleep(POLL_S)
+            await self._read_deleted()
             files = await asyncio.to_thread(self._directory.scan_source)
             if files != previous:
                 previous, unsettled = files, unsettled + 1
-            elif unsettled:
+            elif unsettled or self._is_unblocked:
                 return
+
+    async def _read_deleted(self) -> None:
+        """Read the last ACLs of deleted znodes now: the next pass may come too late for that."""
+        if deleted := set(self._deleted):
+            with contextlib.suppress(CoordError):  # The next poll tries again.
+                await self._reopening.find(deleted)
+                self._deleted -= deleted
