@@ -130,7 +130,7 @@ def describe(exposure: Exposure, name: Callable[[str], str] = str) -> str:
     """Describe an exposure in a sentence without a full stop. ``name`` strips a path's chroot."""
     one, several = KINDS[exposure.kind]
     subject = listed(map(name, exposure.paths), exposure.count)
-    rights = [_rights(entry) for entry in exposure.granted]
+    rights = [rights_of(entry) for entry in exposure.granted]
     rights += ["others gain permissions too"] * exposure.has_more_identities
     return f"{subject} {one if exposure.count == 1 else several}: {'; '.join(rights)}"
 
@@ -140,7 +140,7 @@ def listed(paths: Iterable[str], count: int) -> str:
     return _joined(words + [f"{count - len(words):,} more"] * (count > len(words)))
 
 
-def _rights(entry: Acl) -> str:
+def rights_of(entry: Acl) -> str:
     permissions, scheme, name = entry
     name = name.partition(":")[0] if scheme == "digest" else name
     who = "anyone" if for_everyone([entry]) else f"{scheme}:{name[:_ID_CHARACTERS_MAX]}"

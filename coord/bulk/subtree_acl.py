@@ -1,5 +1,9 @@
 """Gives the non-ephemeral znodes of a subtree the same ACL, for ``coord acl set`` and the HTTP API.
 
+A change that only adds access to the top znode takes none away from a descendant, which keeps what
+its own ACL grants beyond the new one. Any other change replaces the descendants' ACLs. So does the
+top znode's present ACL, because that is how a change to the top znode alone is completed.
+
 The subtree is read before the first write. Children are written before their parent, because the
 new ACL may lock the user out. After an interruption, the ancestors of the remaining znodes then
 still have their old ACLs, so a second run can reach those znodes.
@@ -18,7 +22,8 @@ from coord.bulk.batches import batched
 from coord.bulk.consent import Exposure
 from coord.model import errors
 from coord.model import requests as rq
-from coord.model.acl import Acl
+from coord.model.acl import Acl, is_masked, without_hash
+from coord.model.acl_validation import is_valid_entry
 from coord.model.exposure import gained
 from coord.model.paths import is_system, join
 from coord.model.steps import Steps
@@ -34,11 +39,23 @@ EXCLUDED: Final = "excluded"
 EPHEMERAL: Final = "ephemeral znode"
 UNREADABLE: Final = "no READ permission; its descendants stay as well"
 NO_ADMIN: Final = "no ADMIN permission"
+SUFFICIENT: Final = "grants this access already, and more"
 
 
 class Znode(NamedTuple):
     acl: tuple[Acl, ...]
     stat: Stat
+    retained: tuple[Acl, ...] = ()
+    """The part of ``acl`` that the znode keeps in addition to the new ACL."""
+
+    def target(self, new: tuple[Acl, ...]) -> tuple[Acl, ...]:
+        """Return the ACL that the znode gets if the top znode gets ``new``."""
+        if not self.retained:
+            return new
+        merged: dict[tuple[str, str], int] = defaultdict(int)
+        for permissions, scheme, name in (*new, *self.retained):
+            merged[scheme, name] |= permissions
+        return tuple(Acl(permissions, *who) for who, permissions in merged.items())
 
 
 class Tree(Protocol):
@@ -71,7 +88,9 @@ class Survey:
     skipped: dict[str, str] = field(default_factory=dict)
     """The reason, by path."""
     unchangeable: dict[str, Znode] = field(default_factory=dict)
-    """The skipped znodes that are known to have another ACL."""
+    """The znodes that are known to have another ACL, which the user cannot change."""
+    sufficient: dict[str, Znode] = field(default_factory=dict)
+    """The znodes that are skipped because they have nothing to gain and must lose nothing."""
     unchanged: int = 0
     top_acl: tuple[Acl, ...] = ()
     """The present ACL of the subtree's top znode."""
@@ -89,7 +108,7 @@ class Survey:
 async def take_survey(
     tree: Tree,
     root: str,
-    stored: Container[tuple[Acl, ...]],
+    stored: Collection[tuple[Acl, ...]],
     excluded: Container[str] = (),
     on_page: Callable[[int], None] = lambda _: None,
 ) -> Survey:
@@ -97,9 +116,11 @@ async def take_survey(
     ``on_page`` gets the number of znodes read so far. Raises CoordError."""
     survey = Survey()
     known: dict[tuple[Acl, ...], tuple[Acl, ...]] = {}
+    only_adds = False
     waiting, count = [root], 0
 
     async def visit(path: str) -> None:
+        nonlocal only_adds
         try:
             found, stat = await tree.get_acl(path)
             names = await tree.children(path) if stat.num_children else []
@@ -113,12 +134,21 @@ async def take_survey(
         znode = Znode(known.setdefault(found, found), stat)
         if path == root:
             survey.top_acl = found
+            only_adds = any(gained(it, found) and not gained(found, it) for it in stored)
         if found in stored:
             survey.unchanged += 1
         elif stat.ephemeral_owner:
             survey.skipped[path], survey.unchangeable[path] = EPHEMERAL, znode
-        else:
+        elif not only_adds or not (beyond := _lost(found, stored)):
             survey.changed[path] = znode
+        elif not _granted(found, stored):
+            survey.skipped[path], survey.sufficient[path] = SUFFICIENT, znode
+        elif any(map(is_masked, found)):
+            # Writing a hidden password hash back would lock its user out.
+            survey.skipped[path], survey.unchangeable[path] = NO_ADMIN, znode
+        else:
+            # An imported entry that the server would refuse matches no client.
+            survey.changed[path] = znode._replace(retained=tuple(filter(is_valid_entry, beyond)))
 
     while waiting:
         paths = waiting[-_AT_ONCE:]
@@ -131,6 +161,25 @@ async def take_survey(
     return survey
 
 
+def _granted(own: tuple[Acl, ...], stored: Collection[tuple[Acl, ...]]) -> list[Acl]:
+    """Return what the new ACL grants and ``own`` does not."""
+    return min((gained(it, own) for it in stored), key=len)
+
+
+def _lost(own: tuple[Acl, ...], stored: Collection[tuple[Acl, ...]]) -> list[Acl]:
+    """Return what ``own`` grants and the new ACL does not."""
+    return min((gained(own, it) for it in stored), key=len)
+
+
+class Loss(NamedTuple):
+    """Access that the new ACL takes away."""
+
+    acl: tuple[Acl, ...]
+    """Who loses which permissions. Password hashes are hidden."""
+    is_opened: bool
+    """Whether the znodes are in ``Effects.opened``, and so change only with consent."""
+
+
 class Effects(NamedTuple):
     """What the new ACL means for the znodes of a survey. Paths are sorted."""
 
@@ -141,19 +190,28 @@ class Effects(NamedTuple):
     The others follow the top znode, whose ACL the user has asked to change."""
     more_open: list[str]
     """The descendants whose ACL grants what the new one does not."""
+    losses: dict[Loss, list[str]]
+    """The descendants on which someone loses access."""
 
 
 def effects_of(survey: Survey, root: str, stored: Collection[tuple[Acl, ...]]) -> Steps[Effects]:
     """Compare each znode with the new ACL. ``stored`` is as for ``take_survey``."""
-    effects = Effects(Exposure("opened"), Exposure("opened"), [])
-    for path, (own, _) in sorted((survey.changed | survey.unchangeable).items()):
+    effects = Effects(Exposure("opened"), Exposure("opened"), [], {})
+    znodes = survey.changed | survey.unchangeable | survey.sufficient
+    for path, (own, _, retained) in sorted(znodes.items()):
         yield
-        if path != root and all(gained(own, it) for it in stored):
+        if lost := path != root and _lost(own, stored):
             effects.more_open.append(path)
-        if path in survey.changed and (granted := min((gained(it, own) for it in stored), key=len)):
+        if path not in survey.changed:
+            continue
+        is_opened = False
+        if granted := _granted(own, stored):
             effects.widened.add(path, granted)
-            if gained(survey.top_acl, own):
+            if is_opened := bool(gained(survey.top_acl, own)):
                 effects.opened.add(path, granted)
+        if lost and not retained:
+            loss = Loss(tuple(map(without_hash, lost)), is_opened)
+            effects.losses.setdefault(loss, []).append(path)
     return effects
 
 
@@ -167,7 +225,7 @@ async def _skip_denied(tree: Tree, survey: Survey) -> None:
                 return
 
     await _each(check, list(survey.by_acl().values()))
-    for path in survey.skipped_for(NO_ADMIN):
+    for path in survey.changed.keys() & survey.skipped_for(NO_ADMIN):
         survey.unchangeable[path] = survey.changed.pop(path)
 
 
@@ -208,7 +266,8 @@ class Job:
             on_batch(self.count)
 
     def _write_of(self, tree: Tree, path: str) -> rq.SetAcl:
-        return rq.SetAcl(tree.full(path), self.acl, self.znodes[path].stat.aversion)
+        znode = self.znodes[path]
+        return rq.SetAcl(tree.full(path), znode.target(self.acl), znode.stat.aversion)
 
     async def _send(self, tree: Tree, paths: list[str]) -> list[str]:
         """Send one transaction. If it fails on deleted znodes, return the other paths to retry."""

@@ -40,7 +40,7 @@ def resolve_acl_in_steps(
             if not proven:
                 return "ACL scheme auth requires an authenticated connection"
             kept += [Acl(entry.perms, *one) for one in proven]
-        elif _is_valid(entry):
+        elif is_valid_entry(entry):
             kept.append(entry)
         else:
             return f"{entry.scheme[:32]}:{entry.id[:64]} is not a valid ACL identity"
@@ -49,7 +49,7 @@ def resolve_acl_in_steps(
     return tuple(dict.fromkeys(kept) if has_auth and not is_zookeeper else kept)
 
 
-def _is_valid(entry: Acl) -> bool:
+def is_valid_entry(entry: Acl) -> bool:
     match entry.scheme:
         case "world":
             return entry.id == "anyone"

@@ -118,7 +118,8 @@ def set_command(
 
     ENTRY is scheme:id:perms. The permissions are c (create children), d (delete children),
     r (read), w (write) and a (admin: change the ACL). An ACL covers only its own znode, so use
-    --recursive to protect a subtree.
+    --recursive to protect a subtree. If the new ACL only adds access to PATH, descendants also
+    keep the access that they grant now.
 
     \b
     Examples:

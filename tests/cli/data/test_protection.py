@@ -468,6 +468,19 @@ def test_descendants_with_the_acl_of_the_top_follow_it_when_a_colleague_is_added
     assert acls(world) == {(*ANNS, *BOBS)}
 
 
+def test_adding_a_colleague_keeps_other_users_and_any_other_change_names_them(world):
+    cat = Acl(READ, "sasl", "cat")
+    world.client.create("/app", acl=ANNS)
+    world.client.create("/app/feed", acl=(*ANNS, cat))
+
+    added = world.run("acl", "set", "-r", "-y", "/app", "auth::cdrwa", TO_BOB, **ANN)
+    assert world.tree()["/app/feed"][1] == (*ANNS, *BOBS, cat)
+    assert "wider access to /app/feed stays" in added.stderr
+
+    assert "sasl:cat can read\n         /app/feed" in protect(world).stderr
+    assert acls(world) == {ANNS}
+
+
 @pytest.mark.parametrize("words", [("/app", "-r", "--only-missing"), ("/app/key",)])
 def test_a_znode_that_was_deleted_before_its_folder_was_protected_returns_protected(world, words):
     good = world.make(app_key=b"1")

@@ -149,7 +149,7 @@ def test_a_long_multi_is_encoded_in_steps_and_keeps_its_position(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("module", "name"), [(acl_validation, "_is_valid"), (znode_record, "_is_entry")]
+    ("module", "name"), [(acl_validation, "is_valid_entry"), (znode_record, "_is_entry")]
 )
 def test_a_long_acl_is_resolved_and_applied_in_steps(monkeypatch, module, name):
     """Each of the two phases takes 20 ms for an ACL of 1 MiB."""
@@ -417,7 +417,7 @@ def test_a_write_with_an_unresolved_long_acl_is_dropped_when_its_client_disconne
     """Resolving the ACL in one step could take 760 ms. The next write is dropped too."""
     single, checked = (
         Single(step_ms=ONE_STEP),
-        count_calls(monkeypatch, acl_validation, "_is_valid"),
+        count_calls(monkeypatch, acl_validation, "is_valid_entry"),
     )
     peer = single.client()
     peer.send(rq.Create("/a", b"", ACL, 0, 0), create("/after"))

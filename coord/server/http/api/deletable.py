@@ -24,6 +24,7 @@ from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.revert.deletes import can_refill
 from coord.server.http.common.forms import stat_fields
+from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.schemas import COUNT, PATH, STAT, TEXT, array, obj, with_text
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
 
 DELETED_MAX: Final = 10_000
 """The largest subtree, in znodes, that can be deleted with one request."""
-NAMED_MAX: Final = 20
 _FINGERPRINT: Final = re.compile(r"([0-9]{1,20})\.([0-9a-f]{16})")
 
 
@@ -166,7 +166,7 @@ async def count(call: Call) -> web.StreamResponse:
         "stat": stat_fields(reply.body[0]),
         "count": len(census.stats),
         "fingerprint": census.fingerprint,
-        "protected": {"count": len(protected), "paths": protected[:NAMED_MAX]},
+        "protected": {"count": len(protected), "paths": Items(protected)},
     })  # fmt: skip
 
 

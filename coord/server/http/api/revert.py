@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from aiohttp import web
 
 from coord.bulk.batches import is_conflict, reason_of
-from coord.bulk.consent import KINDS, PATHS_MAX, Exposure, describe, paths_of, refusal
+from coord.bulk.consent import KINDS, Exposure, describe, paths_of, refusal
 from coord.model import requests as rq
 from coord.model.causes import Cause
 from coord.model.decoding import unpacker_of
@@ -92,9 +92,10 @@ log = logging.getLogger(__name__)
 
 ZNODES_MAX: Final = 50_000
 BYTES_MAX: Final = 64 * MIB
-LISTED_MAX: Final = 1_000
+LISTED_MAX: Final = 4 * ZNODES_MAX
+"""Enough for every change of a plan, in which a znode can occur more than once."""
 NAMED_MAX: Final = 20
-"""The most znodes that are named in a conflict, or as needing consent."""
+"""The most znodes that are named in the answer to a write."""
 SHOWN_BYTES_MAX: Final = 4 * MIB
 """A preview omits further values once their total size exceeds this."""
 _ACL_ENTRY_BYTES: Final = 200
@@ -402,7 +403,7 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
         "not_exported": await call.run(loading.count_not_exported(plan)),
         "jobs": plan.jobs,
         "exposures": [_exposure_fields(it) for it in plan.exposures],
-        "opened": _some(paths_of(plan.opening), NAMED_MAX),
+        "opened": _some(paths_of(plan.opening)),
         "kept_acls": _some(plan.kept_acls),
         "unknown_counters": _some(plan.unknown_counters),
         "locked_out": _some(plan.locked_out),
@@ -428,8 +429,8 @@ def _disclosure(wanted: _Wanted, changes: list[dict[str, Any]]) -> Disclosure:
     return Disclosure(list(dict.fromkeys(paths)))
 
 
-def _some(paths: list[str], limit: int = PATHS_MAX) -> dict[str, Any]:
-    return {"count": len(paths), "paths": paths[:limit]}
+def _some(paths: list[str], limit: int | None = None) -> dict[str, Any]:
+    return {"count": len(paths), "paths": paths[:limit] if limit else Items(paths)}
 
 
 def _exposure_fields(exposure: Exposure) -> dict[str, Any]:
@@ -438,7 +439,7 @@ def _exposure_fields(exposure: Exposure) -> dict[str, Any]:
         "warning": exposure.is_warning,
         "message": describe(exposure),
         "count": exposure.count,
-        "paths": exposure.paths[:PATHS_MAX],
+        "paths": Items(exposure.paths),
         "granted": list(acl_fields(exposure.granted)),
         "protect": exposure.protect,
     }
@@ -575,7 +576,7 @@ async def _apply(
                 changed = await _changed(call, caller, wanted, plan, read_at)
                 return _conflict(reason_of(error), changed)
             raise without_transaction(error) from error
-    kept = _some(plan.kept_acls)
+    kept = _some(plan.kept_acls, NAMED_MAX)
     return answer({"path": wanted.path, "counts": plan.totals(), "kept_acls": kept, **done})
 
 

@@ -36,9 +36,20 @@ from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.revert.revisions import format_spans, spans_of
 from coord.server.http.api.acl_checks import check_write
-from coord.server.http.common.forms import stat_fields
+from coord.server.http.common.forms import acl_fields, stat_fields
+from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.params import refuse_sequence
-from coord.server.http.common.schemas import COUNT, FLAG, PATH, TEXT, array, obj, or_null, with_text
+from coord.server.http.common.schemas import (
+    ACL,
+    COUNT,
+    FLAG,
+    PATH,
+    TEXT,
+    array,
+    obj,
+    or_null,
+    with_text,
+)
 
 if TYPE_CHECKING:
     from coord.node.view.views import View
@@ -51,7 +62,6 @@ ENTRIES_MAX: Final = 200
 """The limit on the new ACL, and on each one in the subtree."""
 SIZE_MAX: Final = 16 * MIB
 """The limit on the subtree's paths and ACLs together."""
-NAMED_MAX: Final = 20
 _ENTRY_BYTES: Final = 64
 _PAGE_NAMES: Final = 1_000
 _TOO_LARGE: Final = "the subtree or its ACLs are too large; use `coord acl set --recursive`"
@@ -124,13 +134,13 @@ class _Plan(NamedTuple):
 
     def left_open(self, kept: list[str]) -> list[str]:
         """The descendants that stay more open than the new ACL if ``kept`` are left alone."""
-        written = self.survey.changed.keys() - kept
-        return [it for it in self.effects.more_open if it not in written]
+        replaced = {path for path, it in self.survey.changed.items() if not it.retained} - set(kept)
+        return [it for it in self.effects.more_open if it not in replaced]
 
 
 def _fingerprint(acl: tuple[Acl, ...], survey: Survey) -> Steps[str]:
     digest = sha256(repr(acl).encode())
-    for path, (_, stat) in sorted(survey.changed.items()):
+    for path, (_, stat, _) in sorted(survey.changed.items()):
         yield
         digest.update(repr((path, stat.czxid, stat.aversion)).encode())
     return digest.hexdigest()
@@ -153,13 +163,13 @@ async def _plan(call: Call, caller: Caller, write: rq.SetAcl) -> _Plan:
 
 
 def _some(paths: list[str]) -> dict[str, Any]:
-    return {"count": len(paths), "paths": paths[:NAMED_MAX]}
+    return {"count": len(paths), "paths": Items(paths)}
 
 
 async def preview_subtree(call: Call, write: rq.SetAcl) -> dict[str, Any]:
     async with call.services.long_work, call.caller() as caller:
         plan = await _plan(call, caller, write)
-    widened, opened, more_open = plan.effects
+    widened, opened, more_open, losses = plan.effects
     descendants = plan.survey.changed.keys() - {write.path}
     return {
         "fingerprint": plan.fingerprint,
@@ -168,7 +178,11 @@ async def preview_subtree(call: Call, write: rq.SetAcl) -> dict[str, Any]:
         "following": _some(sorted(descendants.intersection(widened.paths) - set(opened.paths))),
         "opened": _some(opened.paths),
         "stays_open": _some(plan.left_open(plan.kept(allow_open=False))),
-        "unchangeable": _some(plan.left_open([])),
+        "unchangeable": _some([it for it in more_open if it in plan.survey.unchangeable]),
+        "losses": Items(
+            {"acl": list(acl_fields(loss.acl)), "opened": loss.is_opened, **_some(paths)}
+            for loss, paths in losses.items()
+        ),
         "unreadable": _some(plan.survey.skipped_for(UNREADABLE)),
     }
 
@@ -238,6 +252,11 @@ DESCENDANTS: Final = obj({
     "stays_open": with_text(_SOME, "Those in `more_open` that stay so without `allow_open`"),
     "unchangeable": with_text(
         _SOME, "Those in `more_open` that are ephemeral, or on which you lack the admin permission"
+    ),
+    "losses": with_text(
+        array(obj({"acl": ACL, "opened": FLAG, **_SOME["properties"]})),
+        "The access that descendants would no longer grant. With `opened`, that happens only with"
+        " `allow_open`",
     ),
     "unreadable": _UNREADABLE,
 })  # fmt: skip

@@ -49,6 +49,9 @@ async def test_the_dry_run_sorts_the_descendants_and_the_write_follows_it(api, m
 
     previewed = await preview(api)
 
+    assert previewed.pop("losses") == [
+        {"acl": list(acl_fields(OPEN)), "opened": False, "count": 3, "paths": list(PATHS[1:])}
+    ]
     assert {key: it["paths"] for key, it in previewed.items() if key != "fingerprint"} == {
         "more_open": [*PATHS[1:], "/app/fixed", "/app/lock"],
         "restricted": list(PATHS[1:]),
@@ -84,6 +87,33 @@ async def test_descendants_follow_the_top_and_one_that_stays_open_is_named(api):
     assert [it["paths"] for it in named] == [["/app/b"]] * 4
     assert (acl_of(api, "/app/a"), acl_of(api, "/app/b")) == (NEW, public)
     assert done["undo"]["revisions"] == done["revisions"]
+
+
+@pytest.mark.parametrize("may_open", [False, True])
+async def test_a_change_that_only_adds_access_takes_none_away(api, may_open):
+    cat, admin = Acl(READ, "sasl", "cat"), BOBS[0]._replace(perms=ALL & ~WRITE)
+    acls = {
+        "/app": BOBS,
+        "/app/feed": (*BOBS, cat),
+        "/app/key": (admin, cat),
+        "/app/public": OPEN,
+        "/app/writer": (*BOBS, Acl(WRITE, "sasl", "web")),
+    }
+    write(api, *(rq.Create(path, b"", acl, 0, 0) for path, acl in acls.items()))
+
+    previewed = await preview(api)
+    done = (await apply(api, previewed, "&allow_open" * may_open)).json
+
+    assert (previewed["losses"], previewed["unchangeable"]["paths"]) == ([], [])
+    assert previewed["opened"]["paths"] == ["/app/key"]
+    assert done["stays_open"]["paths"] == list(acls)[1:]
+    assert [acl_of(api, it) for it in acls] == [
+        NEW,
+        (*NEW, cat),
+        (*NEW, cat) if may_open else (admin, cat),
+        OPEN,
+        (*BOBS, Acl(READ | WRITE, "sasl", "web")),
+    ]
 
 
 async def test_an_ephemeral_znode_gets_the_acl_if_the_request_names_it(api):

@@ -218,6 +218,8 @@ def test_a_large_restore_warns_first_and_can_be_undone_if_it_stops(server, user)
     sign_in(user)
     page.get_by_text("it is not atomic").wait_for()
     page.get_by_text("and 544 more changes").wait_for()
+    press(page, "Show all 1,044")
+    page.locator(".changes > li").nth(1043).wait_for()
 
     press(page, "Restore")
     page.get_by_text("incomplete after 1,000 of 1,044 operations").wait_for()

@@ -29,9 +29,9 @@ export function permissionsText(permissions) {
 }
 
 /** Returns a text like "user ann (everything), everybody (read)". */
-export function aclSummary(acl) {
+export function aclSummary(acl, most = DESCRIBED_MAX) {
   const parts = acl
-    .slice(0, DESCRIBED_MAX)
+    .slice(0, most)
     .map((entry) => `${namedText(principalOf(entry))} (${permissionsText(entry.permissions)})`);
   return (
     parts.join(", ") + (acl.length > parts.length ? ` and ${acl.length - parts.length} more` : "")

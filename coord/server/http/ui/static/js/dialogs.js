@@ -108,7 +108,7 @@ export function openDialog({
       replace(
         problem,
         icon("warning"),
-        h("p", {}, error.message),
+        h("p", {}, error.message, error.details),
         error.remedy,
         error.needsLogin && signInButton(),
       );
@@ -176,12 +176,19 @@ async function drawPresent(place, present, visit, setBusy) {
   setBusy(false);
 }
 
-/** An error that a dialog shows with buttons. `remedies` maps each button's label to its click handler. */
-export function withRemedies(message, remedies) {
+/**
+ * An error that a dialog shows with buttons. `remedies` maps each button's label to its click handler.
+ * `details` are nodes that follow the message, and `danger` is the label of a button that needs care.
+ */
+export function withRemedies(message, remedies, { details, danger } = {}) {
   const remedy = Object.entries(remedies).map(([label, onclick]) =>
-    h("button.small", { type: "button", onclick }, label),
+    h(
+      label === danger ? "button.small.danger" : "button.small",
+      { type: "button", onclick },
+      label,
+    ),
   );
-  return Object.assign(new Error(message), { remedy: h("div.remedies", {}, remedy) });
+  return Object.assign(new Error(message), { details, remedy: h("div.remedies", {}, remedy) });
 }
 
 /** A modal dialog blocks the top bar, and closing it in order to sign in would lose its input. */

@@ -14,12 +14,14 @@ import {
   pathElement,
   sessionName,
 } from "/page/js/format.js";
-import { listed as named, undoButton } from "/page/js/node/restore.js";
+import { allPaths, listed as named, showAllButton } from "/page/js/lists.js";
+import { undoButton } from "/page/js/node/restore.js";
 import { isConflict, writeAllSeen } from "/page/js/node/seen.js";
 import { escaped, join, parentOf } from "/page/js/paths.js";
 import { Visit } from "/page/js/visit.js";
 
 const NAMED = 50;
+const PAGE_MAX = 1000;
 const PROTECTED_MAX = 20;
 const RECURSIVE_MAX = 10_000;
 const LEAVES_AT_ONCE = 100;
@@ -78,6 +80,7 @@ class DeleteDialog {
     const closed = new Promise((resolve) => this.opened.dialog.addEventListener("close", resolve));
     closed.then(() => this.deletion.report());
     this.hasFailed = false;
+    this.listsAll = false;
     this.opened.listen("login", () => this.survey());
     this.opened.listen("reload", () => this.hasFailed && this.survey());
     this.survey();
@@ -154,7 +157,17 @@ class DeleteDialog {
       ];
     }
     if (total === 1) return [goingAlone(path, stat), restorable(nodes)];
-    const page = await visit.get(`/v1/children${escaped(path)}`, { limit: NAMED });
+    const url = `/v1/children${escaped(path)}`;
+    const page = await visit.get(url, { limit: NAMED });
+    for (let last = page; this.listsAll && last.more;) {
+      last = await visit.get(url, { after: last.next, limit: PAGE_MAX });
+      page.children.push(...last.children);
+    }
+    const showAll = async () => {
+      this.listsAll = true;
+      await this.survey();
+      this.what.querySelector(".going")?.children[NAMED]?.scrollIntoView({ block: "center" });
+    };
     const listed = page.children.map((child) => ({
       path: join(path, child.name),
       stat: child.stat,
@@ -165,6 +178,7 @@ class DeleteDialog {
         `this znode and its descendants, children first. ${NOT_ATOMIC}`,
         listed,
         page.stat.children,
+        showAll,
       ),
       restorable(nodes),
     ];
@@ -237,7 +251,7 @@ class Deletion {
       this.left.filter(hasChildren),
       this.left.filter((node) => !hasChildren(node)),
     ];
-    for (const path of protectedIn(this.left).paths)
+    for (const path of protectedIn(this.left).paths.slice(0, PROTECTED_MAX))
       if (path !== this.path) this.protected.add(path);
     this.canUndo ||= this.left.some(isRestorable);
     // A transaction cannot compare ACL versions.
@@ -284,7 +298,7 @@ class Deletion {
 }
 
 function protectedIn(nodes) {
-  const paths = nodes.flatMap((node) => node.protected.paths).slice(0, PROTECTED_MAX);
+  const paths = nodes.flatMap((node) => node.protected.paths);
   return { count: sum(nodes.map((node) => node.protected.count)), paths };
 }
 
@@ -299,6 +313,7 @@ function restorable(nodes) {
         "p.doubt.wrap",
         {},
         `You will not be able to restore ${named(found)}, or anything below, because you lack the permissions to read or recreate it.`,
+        allPaths(found),
       ),
     nodes.some(isRestorable) &&
       h("p.muted", {}, `While the history lasts, the parent's Deleted tab can restore ${which}.`),
@@ -306,7 +321,7 @@ function restorable(nodes) {
 }
 
 /** `listed` are the first of `length` siblings. */
-function going(total, which, listed, length) {
+function going(total, which, listed, length, showAll) {
   const owned = listed.filter(({ stat }) => stat?.owner_session).length;
   const item = ({ path, stat }) =>
     h(
@@ -325,7 +340,13 @@ function going(total, which, listed, length) {
       "ul.going",
       { tabindex: 0, "aria-label": "To be deleted" },
       listed.map(item),
-      length > listed.length && h("li.muted", {}, `and ${count(length - listed.length)} more`),
+      length > listed.length &&
+        h(
+          "li.muted",
+          {},
+          `and ${count(length - listed.length)} more `,
+          showAllButton(length, showAll),
+        ),
     ),
     owned > 0 &&
       h(

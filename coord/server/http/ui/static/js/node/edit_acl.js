@@ -236,11 +236,12 @@ class AclEditor {
         body,
         patienceMs: PATIENCE_MS,
       });
-      return descendantsWarning(previewed.descendants);
+      const isNarrowing = newlyGranted(this.stored, body.acl).length > 0;
+      return descendantsWarning(previewed.descendants, isNarrowing);
     } catch (problem) {
       if (![403, 429].includes(problem.status)) throw problem;
       return {
-        texts: [`The descendants keep their ACLs, which could not be checked. ${problem.message}`],
+        lines: [`The descendants keep their ACLs, which could not be checked. ${problem.message}`],
         choices: {},
       };
     }
@@ -269,7 +270,7 @@ class AclEditor {
     const added = newlyGranted(acl, this.stored);
     if (added.length)
       found.push({
-        text: `This opens the znode to ${aclSummary(added)}.`,
+        text: `This opens the znode to ${aclSummary(added, Infinity)}.`,
         remedies: { "Keep the current ACL": () => this.opened.close() },
       });
     if (this.path === ROOT) return found;
@@ -290,19 +291,15 @@ class AclEditor {
     const useParent = ({ target }) => this.startOver(target, parent);
     if (beyond.length)
       found.push({
-        text: `It will be more open than its parent, to ${aclSummary(beyond)}.`,
+        text: `It will be more open than its parent, to ${aclSummary(beyond, Infinity)}.`,
         remedies: { "Use the parent's ACL": useParent },
       });
     return found;
   }
 
   confirmation(lockout, warnings, below, body) {
-    const texts = [
-      ...warnings.map(({ text }) => text),
-      lockout,
-      ...(below?.texts ?? []),
-      "Nothing has been saved yet.",
-    ];
+    const texts = [...warnings.map(({ text }) => text), lockout].filter(Boolean);
+    const details = [below?.lines.map((line) => [line, "\n"]), "Nothing has been saved yet."];
     const choices = { ...below?.choices, [below ? "Save only this znode" : "Save anyway"]: {} };
     const accept =
       (query) =>
@@ -310,12 +307,14 @@ class AclEditor {
         this.accepted = { body: JSON.stringify(body), query, remainder: below?.remainder };
         target.form.requestSubmit();
       };
-    return withRemedies(texts.filter(Boolean).join("\n"), {
+    const remedies = {
       ...Object.assign({}, ...warnings.map(({ remedies }) => remedies)),
       ...Object.fromEntries(
         Object.entries(choices).map(([label, query]) => [label, accept(query)]),
       ),
-    });
+    };
+    const danger = Object.keys(choices).find((label) => choices[label].allow_open);
+    return withRemedies(texts.map((text) => `${text}\n`).join(""), remedies, { details, danger });
   }
 
   /** Replaces the entries after a click on `button` in the dialog's message. */

@@ -10,6 +10,7 @@ import { debounced, h, replace } from "/page/js/dom.js";
 import { count, counted, moment, namedPath, namedText } from "/page/js/format.js";
 import { fromBackup } from "/page/js/history_reach.js";
 import { icon } from "/page/js/icons.js";
+import { allPaths, listed, NAMED_MAX } from "/page/js/lists.js";
 import { signIn } from "/page/js/login.js";
 import { changeList, summary } from "/page/js/node/restore_changes.js";
 import { escaped, isInside } from "/page/js/paths.js";
@@ -17,6 +18,8 @@ import { escaped, isInside } from "/page/js/paths.js";
 /** Reading the history of a large subtree takes longer than other requests. */
 export const PATIENCE_MS = 600_000;
 const LISTED = 500;
+/** The server's limit, which covers every change of a plan. */
+const LISTED_MAX = 200_000;
 const TYPING_MS = 400;
 const RESTORING = { action: "Restore", done: "Restored", past: "restored", input: "history" };
 const COPYING = { action: "Copy", done: "Copied to", past: "copied", input: "subtree" };
@@ -97,6 +100,7 @@ class RestoreDialog {
     /** After a failed write, the fingerprint of the difference that the user had confirmed. */
     this.confirmed = null;
     this.isRestored = false;
+    this.limit = LISTED;
     this.consent = h("span");
     this.view = h("div.restore", { "aria-live": "polite" });
     this.options = {
@@ -249,7 +253,7 @@ class RestoreDialog {
     this.draw(h("p.muted", { "aria-busy": "true" }, `Reading the ${this.words.input}…`));
     let plan;
     try {
-      const query = { ...wanted, limit: LISTED };
+      const query = { ...wanted, limit: this.limit };
       plan = await (this.file
         ? visit.wait(this.send({ ...query, dry_run: true }))
         : visit.get(this.url, query, { patienceMs: PATIENCE_MS }));
@@ -275,9 +279,19 @@ class RestoreDialog {
       exposures,
       openedValues(plan),
       this.warnings(plan),
-      changeList(plan),
+      changeList(plan, () => this.showAll(plan)),
     );
     untilUnreadable(() => this.quoted(plan), visit).then(() => this.preview());
+  }
+
+  /** Previews again with every change, and continues where the short list of `plan` ended. */
+  async showAll(plan) {
+    this.limit = LISTED_MAX;
+    this.confirmed ??= plan.fingerprint;
+    await this.preview();
+    const next = this.view.querySelector(".changes")?.children[plan.changes.length];
+    next?.scrollIntoView({ block: "center" });
+    next?.querySelector("summary")?.focus();
   }
 
   /**
@@ -343,8 +357,8 @@ class RestoreDialog {
   }
 
   /** Shows a message about an ACL that would be too open, with a button if restoring it helps. */
-  exposure({ warning, message, protect }) {
-    const text = `${namedText(message)}.`;
+  exposure({ warning, message, protect, paths }) {
+    const text = [`${namedText(message)}.`, allPaths({ paths })];
     const onclick = () => this.choose(protect);
     const button =
       protect?.restore_acls && h("button.small", { type: "button", onclick }, "Restore the ACL");
@@ -370,10 +384,14 @@ class RestoreDialog {
     const earlier = () => this.goTo(plan.before_deletes);
     const further = () => this.goTo(plan.earlier_deletes.before);
     const warnings = [
-      plan.locked_out.count &&
+      plan.locked_out.count && [
         `You will lack the read or admin permission on ${listed(plan.locked_out)}, so you may not be able to undo this.`,
-      plan.unmatched_exclusions.count &&
+        allPaths(plan.locked_out),
+      ],
+      plan.unmatched_exclusions.count && [
         `No znode matches the exclusion of ${listed(plan.unmatched_exclusions)}.`,
+        allPaths(plan.unmatched_exclusions),
+      ],
       this.wanted.source && plan.exists && existing(this.path, this.wanted),
       !this.isUndelete &&
         plan.before_deletes && [
@@ -394,8 +412,10 @@ class RestoreDialog {
         `${counted(plan.differing, "existing znode differs", "existing znodes differ")} and will not be changed.`,
       plan.not_exported &&
         `${counted(plan.not_exported, "znode is", "znodes are")} not in the file, and will not be deleted.`,
-      plan.unknown_counters.count &&
+      plan.unknown_counters.count && [
         `Sequence numbers can be issued again below ${listed(plan.unknown_counters)}, because the last one is not known.`,
+        allPaths(plan.unknown_counters),
+      ],
       plan.jobs &&
         `This creates ${counted(plan.jobs, "queue item")}. Jobs that were already done would run again.`,
       !plan.atomic &&
@@ -435,7 +455,7 @@ class RestoreDialog {
     const { undo, changed } = problem.more ?? {};
     // Without a new difference, a browser or proxy may have repeated a request that succeeded.
     if (problem.code === "compare" && this.shown) {
-      const what = changed?.count ? `changed ${listed(changed)}` : "made a change";
+      const what = changed?.count ? `changed ${listed(changed, Infinity)}` : "made a change";
       problem.message = `Another client has ${what}, so nothing was ${this.words.past}. Review the new difference.`;
       problem.remedy = this.leaveOutButton(changed?.paths ?? []);
     }
@@ -453,28 +473,21 @@ class RestoreDialog {
   }
 }
 
-/** Names the first `paths` of `count` znodes. */
-export function listed({ count: number, paths }) {
-  return (
-    paths.map(namedPath).join(", ") +
-    (number > paths.length ? ` and ${count(number - paths.length)} more` : "")
-  );
-}
-
 function keptAcls({ kept_acls }) {
   if (!kept_acls.count) return null;
   return h(
     "p.wrap",
     {},
     `The source would open ${listed(kept_acls)}, so the stricter ACL is kept.`,
+    allPaths(kept_acls),
   );
 }
 
 /** An exposure's message names only the first few znodes. */
 function openedValues({ opened, exposures }) {
-  const named = exposures.flatMap(({ paths }) => paths);
+  const named = exposures.flatMap(({ paths }) => paths.slice(0, NAMED_MAX));
   if (opened.paths.every((path) => named.includes(path))) return null;
-  return h("p.doubt.wrap", {}, `This opens the values of ${listed(opened)}.`);
+  return h("p.doubt.wrap", {}, `This opens the values of ${listed(opened)}.`, allPaths(opened));
 }
 
 function existing(path, { only_missing }) {

@@ -10,6 +10,7 @@ import {
   namedText,
   pathElement,
 } from "/page/js/format.js";
+import { showAllButton } from "/page/js/lists.js";
 import { compare, compareValues } from "/page/js/values/compare.js";
 import { bytesOf } from "/page/js/values/detect.js";
 
@@ -44,15 +45,26 @@ function goal({ source, file, revision, revisions, only_missing, deleted_until }
   return only_missing ? `To recreate what is missing from ${state}` : `To return to ${state}`;
 }
 
-export function changeList({ changes, counts }) {
+/** `showAll()` is called when the user asks for the changes that the preview leaves out. */
+export function changeList({ changes, counts }, showAll) {
   if (!changes.length) return null;
-  const unlisted = Object.values(counts).reduce((sum, number) => sum + number, 0) - changes.length;
+  const total = Object.values(counts).reduce((sum, number) => sum + number, 0);
+  const unlisted = total - changes.length;
   return h(
     "ul.changes",
     { "aria-label": "Changes" },
     changes.map((change) => h("li", {}, entry(change, changes.length <= OPEN_MAX))),
     unlisted
-      ? h("li.muted", {}, h("div.change", {}, `and ${counted(unlisted, "more change")}`))
+      ? h(
+          "li.muted",
+          {},
+          h(
+            "div.change",
+            {},
+            `and ${counted(unlisted, "more change")} `,
+            showAllButton(total, showAll),
+          ),
+        )
       : null,
   );
 }
