@@ -99,7 +99,7 @@ async def test_a_change_that_only_adds_access_takes_none_away(api, may_open):
         "/app/public": OPEN,
         "/app/writer": (*BOBS, Acl(WRITE, "sasl", "web")),
     }
-    write(api, *(rq.Create(path, b"", acl, 0, 0) for path, acl in acls.items()))
+    write(api, *map(create, acls), *(rq.SetAcl(path, acl, -1) for path, acl in acls.items()))
 
     previewed = await preview(api)
     done = (await apply(api, previewed, "&allow_open" * may_open)).json
