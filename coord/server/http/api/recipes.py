@@ -240,16 +240,23 @@ class Look:
         for name in self.listed(queue, WAITERS_LISTED_MAX + 1):
             if child := (yield from self.child(path, name)):
                 entries.append(self.entry(*child))  # noqa: PERF401 - a comprehension cannot pause
-        # Exclude the holder, and stray persistent znodes, whose session is 0.
-        not_waiting = {0, holder["session"] if holder else 0}
-        waiters = [it for it in entries if it["session"] not in not_waiting]
+        sessions = {it["name"]: it["session"] for it in entries}
+        # Stray persistent znodes, whose session is 0, do not wait.
+        left_out = {name for name, session in sessions.items() if not session}
+        # Neither does the holder's own contender, which is the first unless it has been deleted.
+        # Further contenders of the holder's session belong to other tasks, which do wait.
+        first = next((name for name in queue if name not in left_out), None)
+        is_foreign = holder and first in sessions and sessions[first] != holder["session"]
+        if is_held and first and not is_foreign:
+            left_out.add(first)
+        waiters = [it for it in entries if it["name"] not in left_out]
         beyond = max(children - len(names) - (is_held and HOLDER not in names), 0)
         return {
             "path": path,
             "held": is_held,
             "holder": holder,
             "waiters": waiters if self.wants_all else waiters[:WAITERS_LISTED_MAX],
-            "waiting": len(queue) + beyond - (len(entries) - len(waiters)),
+            "waiting": len(queue) + beyond - len(left_out),
         }
 
     def group(self, path: str) -> Steps[dict[str, Any] | None]:

@@ -8,9 +8,12 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.errors import OperationTimeoutError
+from coord.model.recipes import MARKS
 from coord.model.types import ReadLevel
+from coord.model.znode import CreateMode
 from coord.server.http.backend import local_client, lock_queue
 from tests.server.http.api.conftest import Api
+from tests.support.node.single import create
 from tests.support.polling import until
 
 LOCK = "/v1/locks/locks/report"
@@ -201,3 +204,21 @@ async def test_a_stray_znode_is_not_a_waiter(api: Api) -> None:
     assert (len(told["waiters"]), told["waiting"]) == (1, 1)
     await api.ask("DELETE", LOCK, headers=first)
     assert (await api.post(LOCK, {}, headers=second))["granted"]
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+async def test_only_the_holders_own_contender_does_not_wait(api: Api, kind: str) -> None:
+    """Several tasks of one client share a session."""
+    shared, other = api.single.client(), api.single.client()
+    shared.call(create("/r", MARKS[kind]))
+    for client, name in ((shared, b"a"), (other, b"b"), (shared, b"c")):
+        client.call(create("/r/c-", name)._replace(mode=CreateMode.EPHEMERAL_SEQUENTIAL))
+    shared.call(create("/r/holder", b"a")._replace(mode=CreateMode.EPHEMERAL))
+
+    async def queue() -> tuple[list[str], int]:
+        told = await api.get(f"/v1/{kind}s/r")
+        return [it["value"] for it in told["waiters"]], told["waiting"]
+
+    assert await queue() == (["b", "c"], 2)
+    await api.ask("DELETE", "/v1/nodes/r/c-0000000000")
+    assert await queue() == (["b", "c"], 2)
