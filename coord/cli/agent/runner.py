@@ -50,6 +50,7 @@ class TaskCommand(click.Command):
                 with ctx.scope(cleanup=False):
                     return callback(**options)
 
+            target = replace(target, identity=options.get("identity") or "")
             run_task(target, callback(**options), rebuild if self.reads_files else None)
 
         super().__init__(name, callback=run.callback, params=[*params, *run.params], **rest)

@@ -18,6 +18,7 @@ from coord.cli.common.arguments import HOSTS, DurationType
 from coord.cli.common.option_help import CommonOption
 from coord.cli.common.tls import pop_context, tls_options
 from coord.model.errors import CoordError, OperationTimeoutError
+from coord.protocol.native.requests import CLIENT_NAME_BYTES_MAX
 from coord_client._network.hosts import SOCKET_PREFIX
 
 if TYPE_CHECKING:
@@ -52,6 +53,14 @@ class Target:
     auth_file: Path | None = None
     session_timeout_s: float = SESSION_TIMEOUT_S
     auth_source: AuthSource | None = field(default=None, repr=False, compare=False)
+    identity: str = ""
+    """The command's ``--identity``, if it has that option."""
+
+    @property
+    def client_name(self) -> str:
+        """The session's name. It includes the identity, by which operators look for the session."""
+        name = f"coord {self.identity}".rstrip().encode(errors="replace")
+        return name[:CLIENT_NAME_BYTES_MAX].decode(errors="ignore")
 
     @property
     def login(self) -> Iterable[tuple[str, str]]:
@@ -76,7 +85,7 @@ def _open(target: Target) -> AbstractAsyncContextManager[Client]:
         target.hosts,
         session_timeout_s=target.session_timeout_s,
         request_timeout_s=target.timeout_s,
-        client_name="coord",
+        client_name=target.client_name,
         auth=target.login,
         background=target.background,
         session=target.session,

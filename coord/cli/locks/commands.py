@@ -112,7 +112,7 @@ def elect_command(
     except ConfigError as error:
         raise click.UsageError(str(error)) from None
     if task is not None:
-        run_task(target, task)
+        run_task(replace(target, identity=identity), task)
     else:
         job = Job(path, "leader", command, identity, wait_s, rest["grace_s"], again, check)
         _finish(target, job)
@@ -168,7 +168,7 @@ def lock_command(
 
 
 def _finish(target: Target, job: Job) -> None:
-    target = replace(target, background=job.again and job.wait_s != 0)
+    target = replace(target, background=job.again and job.wait_s != 0, identity=job.identity)
     code = context.call(target, lambda client: work(client, target, job))
     click.get_current_context().exit(code)
 

@@ -344,3 +344,19 @@ def test_sigterm_ends_elect_during_an_outage(coord_cluster):
             process.kill()
     assert process.returncode == 128 + signal.SIGTERM
     assert b"will be released when the session ends" in notes
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("verb", "identity", "name"),
+    [("lock", "nightly", "coord nightly"), ("elect", "x" + "é" * 200, "coord x" + "é" * 124)],
+    ids=["lock", "elect with a long identity"],
+)
+def test_the_session_is_named_after_the_identity(coord_cluster, verb, identity, name) -> None:
+    argv = [sys.executable, "-m", "coord", verb, "--hosts", coord_cluster.hosts]
+    argv += ["--identity", identity, "/named-" + verb, *_python("print(flush=True); input()")]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        names = [it.client_name for it in coord_cluster.sessions()]
+        process.communicate(b"\n", timeout=60)
+    assert name in names
