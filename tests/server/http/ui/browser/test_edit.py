@@ -9,6 +9,7 @@ import pytest
 
 from coord.model.errors import NoAuthError
 from coord_client.sync import SyncClient
+from tests.server.http.ui.browser.rows import row
 from tests.server.http.ui.browser.signing_in import sign_in
 
 if TYPE_CHECKING:
@@ -144,10 +145,10 @@ def test_a_binary_value_is_edited_as_hex(tab: Tab, client: SyncClient) -> None:
     sign_in(page)
     page.get_by_role("button", name="Edit", exact=True).click()
     assert page.get_by_role("textbox", name="Value").input_value() == "ff 00 01"
-    page.get_by_role("textbox", name="Value").fill("ff 00 0")
+    page.get_by_role("textbox", name="Value").fill("00 5 22 33 7")
     page.get_by_role("button", name="Save").click()
     page.get_by_text("pairs of the digits").wait_for()
-    page.get_by_role("textbox", name="Value").fill("ff 00 02")
+    page.get_by_role("textbox", name="Value").fill("ff00 02")
     page.get_by_role("button", name="Save").click()
     page.get_by_text("Saved as version 1.").wait_for()
     assert client.get("/binary").data == b"\xff\x00\x02"
@@ -174,3 +175,35 @@ def test_editing_json_into_invalid_json_shows_a_warning_but_can_be_saved(
     page.get_by_role("button", name="Edit", exact=True).click()
     value.fill("rate = 3")
     assert not warning.is_visible()
+
+
+def test_create_ignores_the_time_to_live_of_another_mode(tab: Tab, client: SyncClient) -> None:
+    client.create("/no-ttl")
+    page = tab.open("#/tree/no-ttl")
+    sign_in(page)
+    page.get_by_role("button", name="Create a znode").click()
+    page.get_by_role("dialog").get_by_label("Name", exact=True).fill("kept")
+    page.get_by_label("Mode").select_option("persistent-ttl")
+    page.get_by_label("Time to live, in seconds").fill("0")
+    page.get_by_label("Mode").select_option("persistent")
+    page.get_by_role("dialog").get_by_role("button", name="Create", exact=True).click()
+    page.get_by_text("Created /no-ttl/kept.").wait_for()
+
+
+@pytest.mark.parametrize("name", ["z", "z/y/x"])
+def test_the_tree_scrolls_to_a_new_znode(new_tab: OpenTab, client: SyncClient, name: str) -> None:
+    """The reply to the create usually arrives before the feed reports the znode."""
+    top = f"/shown-{len(name)}"
+    client.create(top)
+    for number in range(60):
+        client.create(f"{top}/n{number}")
+    # The dialog's lookup of a missing parent logs a 404.
+    page = new_tab(errors_allowed="/" in name).open(f"#/tree{top}/n0")
+    sign_in(page)
+    row(page, top[1:]).click()
+    page.wait_for_url(f"**/#/tree{top}")
+    page.get_by_role("button", name="Create a znode").click()
+    page.get_by_role("dialog").get_by_label("Name", exact=True).fill(name)
+    client.set(f"{top}/n0", b"The feed pauses after it has reported a change.")
+    page.keyboard.press("Enter")
+    row(page, name[-1]).and_(page.locator("[aria-selected=true]")).wait_for()

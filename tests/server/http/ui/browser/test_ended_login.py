@@ -142,3 +142,13 @@ def test_servers_on_two_ports_of_one_host_keep_separate_logins(page, server, clu
     page.get_by_role("button", name="Sign in", exact=True).wait_for()
     assert page.get_by_text(ENDED).count() == 0
     assert page.request.get(server.url(1, "v1/login")).json()["user"] == "ann"
+
+
+def test_the_membership_preview_works_after_the_login_has_ended(page, server):
+    """The browser keeps the cookie, which the restarted server does not know."""
+    server[1].kill()
+    server.run(1)
+    page.get_by_text(ENDED).wait_for()
+    page.get_by_role("link", name="Cluster").click()
+    page.get_by_label("Change", exact=True).select_option("add")
+    page.get_by_role("rowheader", name="after").wait_for()

@@ -238,3 +238,67 @@ def test_a_znode_whose_path_is_too_long_for_the_feed_stays_current(tab, client):
     for name in ("elder", "younger"):
         client.create(f"{path}/{name}")
         panel.get_by_role("link", name=name).wait_for()
+
+
+def test_a_row_shows_the_waiters_in_the_holders_session_and_links_to_the_history(tab, client):
+    for path, kind in (("/lock", "lock"), ("/vote", "election")):
+        client.create(path, MARKS[kind])
+        names = {f"{path}/c-{n:010}": f"task-{n}".encode() for n in range(3)}
+        create_all(client, names | {f"{path}/holder": b"task-0"}, mode=CreateMode.EPHEMERAL)
+    for path in ("/lock", "/vote"):
+        page = tab.open("#/services")
+        queue = table_row(page, path).get_by_role("list")
+        queue.wait_for()
+        assert queue.get_by_role("listitem").all_text_contents() == ["1task-1", "2task-2"]
+        table_row(page, path).get_by_role("link", name="history").click()
+        page.wait_for_url(f"**/#/tree{path}/holder?tab=history")
+
+
+def test_the_filter_finds_each_status(tab, client):
+    marks = {"/l1": "lock", "/l2": "lock", "/e1": "election", "/e2": "election", "/web": "group"}
+    create_all(client, {path: MARKS[kind] for path, kind in marks.items()})
+    create_all(client, {"/rw": b"coord recipe read-write lock", "/web/.drain-gone": b""})
+    for path in ("/p1", "/p2"):
+        client.create(path, b"coord recipe partitioner")
+        create_all(client, {f"{path}/members": MARKS["group"], f"{path}/owners": b""})
+    live = {"/l1/holder": b"node", "/e1/holder": b"node", "/p1/members/w": b"s1\ns2"}
+    live |= {"/p1/owners/s1": b"w", "/web/i1": record(1), "/web/i2": record(2, backup=True)}
+    create_all(client, live, mode=CreateMode.EPHEMERAL)
+    page = tab.open("#/services")
+    page.get_by_text("created with coord's recipes").wait_for()
+    shown = "rows => rows.map(it => it.dataset.key)"
+    for status, keys in {
+        "free": ["/l2", "/rw"],
+        "held": ["/l1"],
+        "leader": ["/e1"],
+        "no leader": ["/e2"],
+        "no owner": ['["/p1","/s2"]'],
+        "no workers": ['["/p2","none"]'],
+        "backup": ['["/web","/i2"]'],
+        "absent": ['["/web","/gone"]'],
+    }.items():
+        page.get_by_label("Filter").fill(status)
+        wait_until(lambda keys=keys: page.locator("tbody tr").evaluate_all(shown) == keys)
+
+
+def test_a_reload_keeps_the_filter_of_sessions(tab, client):
+    page = tab.open("#/sessions")
+    page.get_by_label("Filter").fill(f"{client.session_id:#x}")
+    page.get_by_text("Matching: 1 of").wait_for()
+    page.get_by_role("link", name=f"{client.session_id:#x}").click()
+    page.locator("tr.is-selected").wait_for()
+    page.reload()
+    page.get_by_text("Matching: 1 of").wait_for()
+    assert page.get_by_label("Filter").input_value() == f"{client.session_id:#x}"
+
+
+def test_a_search_without_matches_says_that_it_reads_the_stored_text(tab, client):
+    client.create("/compact", b'{"id":13777}')
+    page = tab.open("#/tree/compact?tab=search")
+    page.get_by_label("Text to find").fill('"id": 13777')
+    page.keyboard.press("Enter")
+    page.get_by_text("Values are searched as stored").wait_for()
+    page.get_by_label("Text to find").fill('"id":13777')
+    page.keyboard.press("Enter")
+    page.get_by_text("1 match in").wait_for()
+    assert page.get_by_text("Values are searched as stored").count() == 0

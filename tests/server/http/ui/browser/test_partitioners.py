@@ -79,3 +79,6 @@ def test_4096_partitions_are_shown_in_pages_and_can_be_filtered(tab, client, pat
     tab.page.get_by_label("Filter").fill("owner-of-first")
     panel.get_by_text("owner-of-first").wait_for()
     assert names(panel) == ["s0"]
+
+    tab.page.get_by_label("Filter").fill("s1")
+    panel.get_by_text("1–200 of 1,111").wait_for()

@@ -161,11 +161,12 @@ export function askCreate(parent) {
     {},
     MODES.map(([key, label]) => h("option", { value: key }, label)),
   );
-  const ttl = h("input", { type: "number", min: 1, value: 3600 });
+  const ttl = h("input", { type: "number", required: true, min: 1, value: 3600 });
   const ttlField = field("Time to live, in seconds", ttl);
-  ttlField.hidden = true;
+  // The browser validates a hidden field too, unless it is disabled.
+  ttlField.hidden = ttl.disabled = true;
   mode.addEventListener("change", () => {
-    ttlField.hidden = mode.value !== "persistent-ttl";
+    ttlField.hidden = ttl.disabled = mode.value !== "persistent-ttl";
   });
   const [value, access] = [new ValueField(new Uint8Array()), new AccessField()];
   /** The last create that was sent, and what `findBase` found before the first attempt at it. */

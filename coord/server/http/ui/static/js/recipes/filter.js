@@ -3,6 +3,7 @@
 import { sessionName } from "/page/js/format.js";
 import { closeness, wordsOf } from "/page/js/matching.js";
 import { decoded } from "/page/js/paths.js";
+import { absentOf } from "/page/js/recipes/instances.js";
 import { sharedLockKind } from "/page/js/recipes/locks.js";
 
 /** How many of a recipe's holders, waiters or members the server has counted but not named. */
@@ -17,9 +18,17 @@ export function unlisted({
   return holding - holders.length + waiting - waiters.length + count - members.length;
 }
 
+/** The statuses of a whole recipe. */
+function statusesOf({ kind, held, holding, workers, complete }) {
+  if (kind === "elections") return [held ? "leader" : "no leader"];
+  if (kind === "locks" || kind === "shared-locks") return [held || holding ? "held" : "free"];
+  return kind === "partitioners" && complete && !workers.length ? ["no workers"] : [];
+}
+
 /**
- * Every word of the text must occur, in any case, in the path, the kind of shared lock, or one holder,
- * waiter, member or partition. The methods return a `closeness`, which is 0 for what does not match.
+ * Every word of the text must occur, in any case, in the path, a status, the kind of shared lock, or
+ * one holder, waiter, member or partition. The methods return a `closeness`, which is 0 for
+ * what does not match.
  */
 export class Filter {
   constructor(text) {
@@ -41,16 +50,13 @@ export class Filter {
       holders = [],
       waiters = [],
       members = [],
-      drained = [],
       workers = [],
       partitions = [],
     } = entry;
     const best = [
       this.ofContender(entry, {}),
       ...[holder ?? [], holders, waiters].flat().map((one) => this.ofContender(entry, one)),
-      ...[...members, ...workers, ...drained.map((name) => ({ name }))].map((one) =>
-        this.ofMember(path, one),
-      ),
+      ...[...members, ...workers, ...absentOf(entry)].map((one) => this.ofMember(path, one)),
       ...partitions.map((one) => this.ofPartition(path, one)),
     ].reduce((a, b) => Math.max(a, b));
     this.known.set(entry, best);
@@ -58,37 +64,53 @@ export class Filter {
   }
 
   /** The names of contenders are sequence numbers, which the page does not show. */
-  ofContender({ path, permits }, one) {
+  ofContender(entry, one) {
+    const { path, permits } = entry;
     const kind = permits === undefined ? "" : sharedLockKind(permits);
     const session = one.session && sessionName(one.session);
     return this.ofMember(
       path,
       { ...one, name: "" },
       kind,
+      ...this.naming(statusesOf(entry)),
       one.client,
       this.words.includes(session) && session,
     );
   }
 
-  ofPartition(path, { name, owner }) {
-    return this.ofMember(path, { name }, owner?.name);
+  ofPartition(path, { name, held, owner }) {
+    const status = held === false ? this.naming(["no owner"]) : [];
+    return this.ofMember(path, { name }, owner?.name, ...status);
   }
 
-  ofMember(path, { name = "", value, encoding, instance }, ...more) {
+  /**
+   * The words of the filter that name one of these statuses. A status matches from its start,
+   * because "unhealthy" contains "healthy", and "no leader" contains "leader".
+   */
+  naming(statuses) {
+    return statuses.flatMap((status) =>
+      this.words.flatMap((word, at) => {
+        const before = this.words[at - 1] === "no" ? "no " : "";
+        return status.startsWith(before + word) ? [word] : [];
+      }),
+    );
+  }
+
+  ofMember(path, { name = "", value, encoding, instance, isAbsent }, ...more) {
     if (this.isEmpty) return 1;
     const details = instance
       ? [instance.endpoint, ...instance.tags]
       : [encoding === "utf-8" && value];
-    // A status matches from its start, because "unhealthy" contains "healthy".
-    const states = instance ? [instance.status, ...(instance.healthy ? [] : ["unhealthy"])] : [];
-    const status = this.words.filter((word) => states.some((it) => it.startsWith(word)));
+    const statuses = instance
+      ? [instance.status, !instance.healthy && "unhealthy", instance.backup && "backup"]
+      : [isAbsent && "absent"];
     return closeness(this.words, [
       path,
       decoded(path),
       name,
       decoded(name),
       ...details,
-      ...status,
+      ...this.naming(statuses.filter(Boolean)),
       ...more,
     ]);
   }

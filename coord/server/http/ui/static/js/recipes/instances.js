@@ -77,11 +77,16 @@ function summary({ members: found, count: number }) {
   return number > found.length ? `${listed}, ${count(number - found.length)} not listed` : listed;
 }
 
+/** The drains that cover no listed member, as { name, isAbsent }. */
+export function absentOf({ members = [], drained = [] }) {
+  const names = new Set(members.flatMap((one) => drainNames(one.name, one.instance)));
+  return drained.filter((name) => !names.has(name)).map((name) => ({ name, isAbsent: true }));
+}
+
 /** Returns { name, make } per row, where `make` builds its cells. The closest matches come first, and then what needs attention. */
 function instanceRows(service, filter, renew) {
-  const { path, members, drained } = service;
+  const { path, members } = service;
   const rank = (one) => Object.keys(TONES).indexOf(one.instance?.status ?? "member");
-  const names = new Set(members.flatMap((one) => drainNames(one.name, one.instance)));
   const absent = (name) => [
     h("td", {}, h("bdi", {}, shownName(name))),
     h("td", { colspan: 3 }, badge("absent"), h("span.muted.small", {}, " drained by an operator")),
@@ -91,9 +96,7 @@ function instanceRows(service, filter, renew) {
     ...members
       .toSorted((a, b) => rank(a) - rank(b))
       .map((one) => ({ ...one, make: () => instanceCells(service, one, renew) })),
-    ...drained
-      .filter((name) => !names.has(name))
-      .map((name) => ({ name, make: () => absent(name) })),
+    ...absentOf(service).map((one) => ({ ...one, make: () => absent(one.name) })),
   ];
   return ranked(rows, (row) => filter.ofMember(path, row));
 }

@@ -56,7 +56,7 @@ function holds(title, entries, options, [verb, none, waiter]) {
     return h(
       "tr",
       { "data-key": path },
-      h("td", {}, treeLink(path)),
+      h("td", {}, treeLink(path), h("div.muted.small", {}, historyLink(path))),
       h(
         "td",
         {},

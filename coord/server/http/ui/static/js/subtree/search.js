@@ -132,8 +132,13 @@ export class SearchTab extends ScanTab {
     if (!this.scanned)
       return this.query ? "" : "Searches this znode and its descendants, ignoring case.";
     const sum = `${counted(this.list.children.length, "match", "matches")} in ${counted(this.scanned, "znode")}.`;
-    if (!this.cutShort) return sum;
-    return `${sum} ${counted(this.cutShort, "gzip value was", "gzip values were")} too large or too damaged to search in full.`;
+    const cut =
+      this.cutShort > 0 &&
+      `${counted(this.cutShort, "gzip value was", "gzip values were")} too large or too damaged to search in full.`;
+    const isInVain = !this.query && !this.list.children.length && this.scope !== "paths";
+    const stored =
+      isInVain && "Values are searched as stored, without the spaces that the page adds to JSON.";
+    return [sum, cut, stored].filter(Boolean).join(" ");
   }
 
   results() {

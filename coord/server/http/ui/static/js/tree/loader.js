@@ -1,7 +1,7 @@
 // Loads pages of children into the tree model as their rows are needed.
 
 import { readQuery } from "/page/js/app.js";
-import { escaped, pathsTo, nameOf, ROOT } from "/page/js/paths.js";
+import { compareNames, escaped, pathsTo, nameOf, ROOT } from "/page/js/paths.js";
 import { SORTED_MAX } from "/page/js/tree/model.js";
 
 const FIRST_PAGE = 200;
@@ -224,10 +224,19 @@ export class Loader {
       const name = nameOf(paths[at + 1]);
       while (directory.indexOf(name) < 0) {
         const known = directory.shown.length;
-        if (directory.isComplete || !isWanted()) return;
-        await this.load(ancestor, known);
+        if (!isWanted()) return;
+        const isPassed = directory.isComplete || (known > 0 && directory.isInPrefix(name));
+        await (isPassed ? this.lookFor(directory, name) : this.load(ancestor, known));
         if (this.tree.directory(ancestor) !== directory || directory.problem) return;
+        if (isPassed && directory.indexOf(name) < 0) return;
       }
     }
+  }
+
+  /** Reads the place of a name that the loaded rows lack, because the feed may not have reported it yet. */
+  async lookFor(directory, name) {
+    const after = directory.names.findLast((it) => compareNames(it, name) < 0);
+    await this.reread(directory, { after, limit: FIRST_PAGE }).catch(() => directory.doubt());
+    this.onChange();
   }
 }

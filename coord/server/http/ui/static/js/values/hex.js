@@ -19,13 +19,14 @@ export function editableHex(bytes) {
   return new TextDecoder().decode(codes.subarray(0, -1));
 }
 
-/** The inverse of `editableHex`, for any spacing. Null unless `text` consists of pairs of digits. */
+/** The inverse of `editableHex`, for any spacing between bytes. Null unless `text` consists of pairs of digits. */
 export function bytesOfHex(text) {
   if (/[^0-9a-f\s]/i.test(text)) return null;
   const bytes = new Uint8Array(text.length >> 1);
   let digits = 0;
   for (const character of text.toLowerCase()) {
     const value = DIGITS.indexOf(character);
+    if (value < 0 && digits % 2) return null;
     if (value < 0) continue;
     bytes[digits >> 1] |= digits % 2 ? value : value << 4;
     digits++;

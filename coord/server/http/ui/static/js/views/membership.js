@@ -1,5 +1,6 @@
 // Previews how a membership change affects fault tolerance, using a dry run.
 
+import { ask } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { badge } from "/page/js/controls.js";
 import { h, patch } from "/page/js/dom.js";
@@ -89,9 +90,7 @@ export class Membership {
     const asked = { action: this.action.value, member: Number(this.member.value), dry_run: true };
     let answer;
     try {
-      answer = await this.visit
-        .begin("preview")
-        .wait(app.write("POST", "/v1/cluster/changes", { body: asked }));
+      answer = await this.visit.begin("preview").wait(preview(asked));
     } catch (problem) {
       if (!problem.status || problem.status >= 500) this.known = ""; // The next status asks again.
       patch(this.result, h("p.doubt", {}, problem.message));
@@ -99,6 +98,19 @@ export class Membership {
     }
     patch(this.result, ...effect(answer));
   }
+}
+
+/** Sends a dry run. The server refuses any POST with the cookie of an ended login, which only it can delete. */
+async function preview(body) {
+  const send = () => app.write("POST", "/v1/cluster/changes", { body });
+  try {
+    return await send();
+  } catch (problem) {
+    if (problem.status !== 401 || app.login.csrf) throw problem;
+  }
+  // Without a CSRF token, this cannot end a login that another tab has just begun.
+  await ask("DELETE", "/v1/login", { isWrite: false });
+  return send();
 }
 
 function effect({ before, after, remarks, fatal }) {

@@ -92,7 +92,7 @@ export class ServicesView {
   async show(_target, visit) {
     document.title = "Services and locks · coord";
     this.input.value = recalled("services", ROOT).filter ?? this.input.value;
-    this.filter = new Filter(this.input.value);
+    this.useFilter(this.input.value);
     this.remember();
     if (visit !== this.visit) {
       this.visit = visit;
@@ -176,7 +176,7 @@ export class ServicesView {
         seen.push(entry.path);
         // An update that arrived meanwhile may be newer than this page.
         if (updated.has(entry.path)) this.changed.add(entry.path);
-        this.found.get(kind).set(entry.path, entry);
+        this.found.get(kind).set(entry.path, { ...entry, kind });
       }
       after = page.more ? page.next : undefined;
       this.draw();
@@ -200,9 +200,17 @@ export class ServicesView {
     else this.scan();
   }
 
+  /** Replaces the filter. With other words, each expanded partitioner returns to its first page. */
+  useFilter(text) {
+    const before = this.filter.words.join(" ");
+    this.filter = new Filter(text);
+    if (this.filter.words.join(" ") !== before)
+      for (const path of this.pages.keys()) this.pages.set(path, 0);
+  }
+
   /** Applies a filter, and rescans unless all recipes are known in full and update live. */
   setFilter(text) {
-    this.filter = new Filter(text);
+    this.useFilter(text);
     this.draw();
     if (this.isShown && (!this.isComplete || this.unfollowed.size || this.entries().some(unlisted)))
       this.scan();
@@ -306,7 +314,7 @@ export class ServicesView {
       const { extent } = this;
       const entry = await this.visit.get(`/v1/${kind}${escaped(path)}`, extent);
       if (this.extent.all && !extent.all) this.changed.add(path);
-      this.found.get(kind).set(path, entry);
+      this.found.get(kind).set(path, { ...entry, kind });
     } catch (problem) {
       if (!problem.isMissing && problem.status !== 403) {
         this.changed.add(path);

@@ -5,6 +5,8 @@ import { badge, empty, panel, problemBox, sessionLink, table } from "/page/js/co
 import { debounced, h, replace, setText } from "/page/js/dom.js";
 import { count, duration, sessionName, when } from "/page/js/format.js";
 import { closeness, ranked, wordsOf } from "/page/js/matching.js";
+import { ROOT } from "/page/js/paths.js";
+import { recalled, remember } from "/page/js/view_state.js";
 import { PollingView } from "/page/js/views/polling.js";
 import { clientName, REASONS, sessionPanels } from "/page/js/views/session.js";
 
@@ -21,11 +23,18 @@ export class SessionsView extends PollingView {
     // For each list, where each further page starts: after a session or, with a filter, at a position.
     this.cursors = { open: [], ended: [] };
     this.words = [];
-    const input = h("input", {
+    const filterSoon = debounced(TYPING_MS, () => {
+      this.readFilter();
+      this.refresh();
+    });
+    this.input = h("input", {
       type: "search",
       "aria-label": "Filter",
       placeholder: "Filter by client, address, id or reason",
-      oninput: debounced(TYPING_MS, () => this.setFilter(input.value)),
+      oninput: () => {
+        this.remember();
+        filterSoon();
+      },
     });
     this.summary = h("span.muted");
     // Choosing the selected session again does not change the address.
@@ -34,15 +43,34 @@ export class SessionsView extends PollingView {
     });
     replace(
       this.element,
-      h("div.page-head.filtered", {}, h("h1", {}, "Sessions"), this.summary, h("span.grow"), input),
+      h(
+        "div.page-head.filtered",
+        {},
+        h("h1", {}, "Sessions"),
+        this.summary,
+        h("span.grow"),
+        this.input,
+      ),
       this.body,
     );
   }
 
-  setFilter(text) {
-    this.words = wordsOf(text);
-    this.cursors = { open: [], ended: [] };
-    this.refresh();
+  show(target, visit) {
+    this.input.value = recalled("sessions", ROOT).filter ?? this.input.value;
+    this.remember();
+    this.readFilter();
+    return super.show(target, visit);
+  }
+
+  remember() {
+    remember("sessions", ROOT, { filter: this.input.value });
+  }
+
+  /** Takes the filter from its field. A new filter starts at the first page. */
+  readFilter() {
+    const words = wordsOf(this.input.value);
+    if (words.join(" ") !== this.words.join(" ")) this.cursors = { open: [], ended: [] };
+    this.words = words;
   }
 
   /** Polls less often with a filter, which reads all sessions. */
