@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from coord.model import requests as rq
-from coord.model.acl import ALL, PERSONAL, ROLE, Acl, Identity
+from coord.model.acl import ALL, CREATE, DELETE, PERSONAL, ROLE, Acl, Identity
 from coord.model.errors import CompactedError, NoAuthError, NoNodeError
 from coord.model.exposure import gained
-from coord.model.lockout import identities_of
+from coord.model.lockout import identities_of, lacks
 from coord.model.paths import ROOT, SCRATCH, is_inside, is_scratch, join, parent_of
 from coord.model.sorting import sorted_in_steps
 from coord.model.steps import Steps, to_end
@@ -72,6 +72,8 @@ async def read_surroundings(
         # the history does not count as a match.
         without = Exclusions(excluded.subtrees.tops).reading(ask)
         await _read_counters(without, past, root, recursive, run)
+    if past.saved_at is not None:
+        await _correct_granted(ask, past, run)
     for path in await run(parents_to_check(past)) if counters else ():
         if await _may_exist(ask, join(path, SCRATCH)):
             past.scratch_taken.add(path)
@@ -276,13 +278,49 @@ async def _read_caller(ask: Ask, past: Past, root: str, proven: Sequence[Identit
     past.identities = identities_of(identities, proven)
     if any(it in PERSONAL for it, _ in identities):
         past.caller = (Acl(ALL, "auth", ""),)
-    if any(it == ROLE for it, _ in identities):
-        # An admin grant bypasses its subtree's ACLs, but whoAmI does not list a role's grants.
+    if await _overrides_acls(ask, past, root):
+        past.identities = None
+
+
+async def _overrides_acls(ask: Ask, past: Past, path: str) -> bool:
+    """Whether an admin grant lets the caller bypass the ACLs of a subtree. whoAmI does not list a
+    role's grants."""
+    if any(it == ROLE for it, _ in past.identities or ()):
         with suppress(NoAuthError, NoNodeError):
-            request = rq.Admin(rq.HISTORY, {"path": root, "current": True, "after": ""})
-            (page,) = await ask(request)
-            if page.get("overrides_acls"):
-                past.identities = None
+            (page,) = await ask(rq.Admin(rq.HISTORY, {"path": path, "current": True, "after": ""}))
+            return bool(page.get("overrides_acls"))
+    return False
+
+
+async def _correct_granted(
+    ask: Ask, past: Past, run: Callable[[Steps[Any]], Awaitable[Any]]
+) -> None:
+    """Take CREATE and DELETE out of ``granted`` where a new parent's ACL denies them. A file does
+    not record the caller's permissions, and those on the source of a copy belong to that path."""
+    for path, denied in await run(_denying_parents(past)):
+        znode = past.znodes[path]
+        if znode.then and not await _overrides_acls(ask, past, path):
+            then = znode.then._replace(granted=znode.then.granted & ~denied)
+            past.znodes[path] = znode._replace(then=then)
+
+
+def _denying_parents(past: Past) -> Steps[list[tuple[str, int]]]:
+    """Return the missing znodes that get children or a counter, with the permissions that their
+    target ACL or their last one denies. The plan can choose either ACL."""
+    who, parents, found = past.identities, set(), []
+    if who is None:
+        return []
+    for path, znode in past.znodes.items():
+        yield
+        if znode.then and not znode.now:
+            parents.add(parent_of(path))
+    for path, (then, now, _, counter, *_) in past.znodes.items():
+        yield
+        if then and not now and (counter or path in parents):
+            acls = [it for it in (then.acl, past.last_acls.get(path)) if it]
+            if denied := {bit for it in acls for bit in (CREATE, DELETE) if lacks(who, it, bit)}:
+                found.append((path, sum(denied)))
+    return found
 
 
 async def _read_counters(

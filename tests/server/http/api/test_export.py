@@ -13,7 +13,7 @@ from coord.node.gateway.auth.identity import digest_of
 from coord.server.http.api import export, export_file, revert
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import EXPORTS_MAX
-from tests.server.http.api.conftest import ANN, BOB
+from tests.server.http.api.conftest import ANN, BOB, ROOT
 from tests.support.node.accounts import logged_in
 from tests.support.node.single import create, put
 
@@ -125,6 +125,22 @@ async def test_znodes_that_the_file_lacks_are_deleted_only_on_request(api):
     assert (preview["not_exported"], set(tree(api, "/app"))) == (1, {"", "/a", "/b"})
     preview, _ = await load(api, "/app", file_of(a={}), "delete")
     assert (preview["not_exported"], set(tree(api, "/app"))) == (0, {"", "/a"})
+
+
+@pytest.mark.parametrize(
+    ("rights", "login", "is_allowed"),
+    [("r", ANN, False), ("rc", ANN, True), ("ra", ANN, True), ("r", ROOT, True)],
+)
+async def test_a_preview_refuses_children_that_the_files_acl_forbids(
+    api, rights, login, is_allowed
+):
+    file = file_of(**{"a": {"acl": [f"world:anyone:{rights}"]}, "a/b": {}})
+    if is_allowed:
+        await load(api, "/app", file, login=login)
+        assert set(tree(api, "/app")) == {"", "/a", "/a/b"}
+    else:
+        refused = await send(api, "/app", file, "dry_run", login)
+        assert (refused.status, "cannot create /app/a/b" in refused.json["detail"]) == (403, True)
 
 
 async def test_a_load_needs_the_permission_to_write(api):

@@ -149,3 +149,16 @@ async def test_a_recursive_delete_above_the_grants_fails_as_a_transaction(api, r
     assert (refused.status, refused.json["results"]) == (412, [{"code": "no-auth"}])
     assert "x2" not in str(refused.json)
     assert (await api.get("/v1/nodes/a/app/x1", headers=ANN))["path"] == "/a/app/x1"
+
+
+@pytest.mark.parametrize(("folder", "status"), [("own", 200), ("other", 403)])
+async def test_only_an_admin_grant_loads_children_that_a_files_acl_forbids(
+    api, root, folder, status
+):
+    change(root, "add_role", role="owner", grants=[["/a/app/own", "admin"]])
+    change(root, "add_user", name="cat", password="secret", add_roles=["app", "owner"])
+    headers = bearer(change(root, "create_token", name="cat"))
+    znodes = {folder: {"acl": ["world:anyone:r"]}, f"{folder}/key": {}}
+    file = {"coord_export": 1, "znodes": znodes}
+    reply = await api.ask("PUT", "/v1/revert/a/app?recursive&dry_run", json=file, headers=headers)
+    assert reply.status == status
