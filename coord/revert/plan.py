@@ -342,6 +342,24 @@ def _items(past: Past, root: str, recursive: bool, only_missing: bool) -> Steps[
     return items
 
 
+def skipped_after_delete(states: dict[str, State], root: str) -> Steps[list[str]]:
+    """Return the tops of the subtrees that a revert would skip if all of ``states`` were deleted.
+    Ephemeral znodes are not listed."""
+    past = Past()
+    for path, state in states.items():
+        yield
+        past.znodes[path] = Changed(state, None, acl_changed=False, counter=0)
+    tops = []
+    items = yield from _items(past, root, recursive=True, only_missing=False)
+    for path, item in items.items():
+        yield
+        parent = items.get(parent_of(path))
+        is_top = item.action == "skip" and not (parent and parent.action == "skip")
+        if is_top and not states[path].mode.is_ephemeral:
+            tops.append(path)
+    return (yield from sorted_in_steps(tops))
+
+
 def _reopened(
     past: Past, root: str, items: dict[str, Item], *, restore: bool
 ) -> Steps[tuple[dict[str, list[Acl]], set[str]]]:

@@ -20,9 +20,12 @@ from coord.model.acl import ADMIN, Acl, is_masked
 from coord.model.errors import BadArgumentsError, CompareError, NoAuthError, NoNodeError
 from coord.model.paths import RESERVED, ROOT, parent_of
 from coord.model.steps import Steps
+from coord.model.subtrees import Subtrees
 from coord.model.types import ReadLevel
-from coord.model.znode import Stat
+from coord.model.znode import CreateMode, Stat
 from coord.revert.deletes import can_refill
+from coord.revert.past import EMPTY
+from coord.revert.plan import skipped_after_delete
 from coord.server.http.common.forms import stat_fields
 from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.schemas import COUNT, PATH, STAT, TEXT, array, obj, with_text
@@ -35,6 +38,8 @@ if TYPE_CHECKING:
 
 DELETED_MAX: Final = 10_000
 """The largest subtree, in znodes, that can be deleted with one request."""
+_MARK_BYTES_MAX: Final = 1_024
+"""A longer value does not mark a lock or an election, so it is not read."""
 _FINGERPRINT: Final = re.compile(r"([0-9]{1,20})\.([0-9a-f]{16})")
 
 
@@ -152,6 +157,23 @@ async def _is_barred(call: Call, caller: Caller, path: str, has_children: bool) 
     return any(is_masked(Acl(*it)) for it in entries)
 
 
+def _skipped(call: Call, view: View, census: Census, root: str, left: Subtrees) -> Steps[list[str]]:
+    """The tops of the subtrees that a restore skips, apart from those in ``left``."""
+    states = {}
+    for path, stat in census.stats.items():
+        yield from view.spend(1)
+        # This state stands in for a znode whose value is not read.
+        is_ephemeral = stat and stat.ephemeral_owner
+        mode = CreateMode.EPHEMERAL if is_ephemeral else CreateMode.PERSISTENT
+        states[path] = EMPTY._replace(data=b"?", mode=mode)
+        if not stat or stat.data_length > _MARK_BYTES_MAX or left.top_of(path):
+            continue
+        found = yield from view.get(path)
+        if found and (kind := call.node.views.type_of(path, found[1])):
+            states[path] = EMPTY._replace(data=found[0], mode=kind[0], ttl_ms=kind[1])
+    return (yield from skipped_after_delete(states, root))
+
+
 async def count(call: Call) -> web.StreamResponse:
     path, earlier = call.path, call.query.text("fingerprint")
     check_root(path)
@@ -161,12 +183,15 @@ async def count(call: Call) -> web.StreamResponse:
         if earlier and not census.was_counted(earlier):
             raise CompareError(uncounted(path))
         protected = await _protected(call, caller, census, path)
+        left = Subtrees(protected)
+        skipped = await call.read(caller, lambda view: _skipped(call, view, census, path, left))
     return answer({
         "path": path,
         "stat": stat_fields(reply.body[0]),
         "count": len(census.stats),
         "fingerprint": census.fingerprint,
         "protected": {"count": len(protected), "paths": Items(protected)},
+        "skipped": {"count": len(skipped), "paths": Items(skipped)},
     })  # fmt: skip
 
 
@@ -186,6 +211,11 @@ ENDPOINTS: Final = (
                 "Znodes that you could not restore, because you may not read them or the password"
                 " hashes in their ACLs, or may not create them or their children. Their"
                 " descendants are not listed",
+            ),
+            "skipped": with_text(
+                obj({"count": COUNT, "paths": array(PATH)}),
+                "Znodes that a restore skips with their descendants, such as locks and elections."
+                " Ephemeral znodes are not listed",
             ),
         }),
         query={"fingerprint": TEXT},

@@ -402,6 +402,7 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
         "differing": plan.differing,
         "not_exported": await call.run(loading.count_not_exported(plan)),
         "jobs": plan.jobs,
+        "has_roles": len(call.node.accounts.roles) > 1,  # The role admin always exists.
         "exposures": [_exposure_fields(it) for it in plan.exposures],
         "opened": _some(paths_of(plan.opening)),
         "kept_acls": _some(plan.kept_acls),
@@ -746,6 +747,9 @@ _PREVIEW: Final = obj({
     "differing": with_text(COUNT, "Znodes that differ, but stay because of `only_missing`"),
     "not_exported": with_text(COUNT, "Znodes that an export lacks, and that stay without `delete`"),
     "jobs": with_text(COUNT, "Queue items to be created, which may run again"),
+    "has_roles": with_text(
+        FLAG, "The cluster has roles besides `admin`. A copy or load does not carry their grants"
+    ),
     "exposures": with_text(
         array(_EXPOSURE),
         "What ends up more open than it was, or than its parent",

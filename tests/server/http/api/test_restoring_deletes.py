@@ -7,10 +7,11 @@ from urllib.parse import urlencode
 import pytest
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, CREATE, Acl
+from coord.model.acl import ADMIN, ALL, CREATE, DELETE, Acl
 from coord.model.paths import SCRATCH
+from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
-from tests.server.http.api.app_tree import made, values, write
+from tests.server.http.api.app_tree import PRIVATE, made, values, write
 from tests.server.http.api.conftest import BOB
 from tests.support.node.single import create
 
@@ -50,6 +51,33 @@ async def test_the_count_names_what_the_caller_could_not_create_again(api, path,
     revisions = await delete(api)
     preview = await api.ask("GET", f"/v1/revert/app?recursive&revisions={revisions}", headers=BOB)
     assert preview.status == (403 if named else 200)
+
+
+async def test_the_count_names_what_an_undo_skips(api):
+    made(api)
+    write(
+        api,
+        create("/app/lock", MARKS["lock"]),
+        create("/app/leader", MARKS["election"]),
+        create("/app/leader/state", b"7"),
+        create("/app/curator", b"")._replace(mode=CreateMode.CONTAINER),
+        create("/app/curator/holder")._replace(mode=CreateMode.EPHEMERAL),
+        create("/app/a/live")._replace(mode=CreateMode.EPHEMERAL),
+        create("/app/large", b"x" * 2_000),
+    )
+    before = values(api)
+    skipped = (await api.get("/v1/deletable/app", headers=BOB))["skipped"]
+    assert skipped == {"count": 3, "paths": ["/app/curator", "/app/leader", "/app/lock"]}
+    await restore(api, revisions=await delete(api))
+    lost = (*skipped["paths"], "/app/a/live")
+    assert set(values(api)) == {it for it in before if not it.startswith(lost)}
+
+
+async def test_the_count_names_no_lock_below_an_unreadable_znode(api):
+    made(api)
+    blind = (*PRIVATE, Acl(DELETE, "world", "anyone"))
+    write(api, create("/app/b/lock", MARKS["lock"]), rq.SetAcl("/app/b", blind, -1))
+    assert "lock" not in str((await api.ask("GET", "/v1/deletable/app", headers=BOB)).json)
 
 
 async def test_restoring_together_after_an_undo_leaves_no_scratch_znode(api):

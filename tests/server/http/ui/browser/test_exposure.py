@@ -242,7 +242,7 @@ def test_an_export_is_edited_loaded_and_undone(visit, app, client, tmp_path):
 
     press(page, "Undo")
     dialog.get_by_text("3 to delete").wait_for()
-    press(dialog, "Restore")
+    press(dialog, "Undo")
     dialog.wait_for(state="detached")
     assert app.exists("/loaded") is None
 
@@ -326,7 +326,7 @@ def test_a_load_and_its_undo_leave_an_excluded_secret_alone(visit, app):
     app.set("/shop/secrets", b"rotated")
     press(page, "Undo")
     dialog.get_by_text("1 to delete").wait_for()
-    press(dialog, "Restore")
+    press(dialog, "Undo")
     dialog.wait_for(state="detached")
     assert sorted(app.children("/shop")) == ["db", "secrets"]
 

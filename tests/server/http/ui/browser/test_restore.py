@@ -227,7 +227,8 @@ def test_a_large_restore_warns_first_and_can_be_undone_if_it_stops(server, user)
     page.get_by_text("44 to create").wait_for()
     press(page, "Undo the applied part")
     page.get_by_text("1,000 to delete").wait_for()
-    confirm(user)
+    press(page, "Undo")
+    page.get_by_text("Undid the changes to /apps").wait_for()
 
     assert root.exists(user.path) is None
 
@@ -296,3 +297,18 @@ def test_a_subtree_is_copied(server, user):
     page.get_by_label("New path").fill(user.path)
     press(page, "Preview")
     page.get_by_text("already exists. The copy is merged into it").wait_for()
+
+
+@pytest.mark.parametrize("user", ["confined"], indirect=True)
+def test_a_copy_says_that_roles_belong_to_paths(server, user):
+    page = user.page
+    page.goto(f"http://{server.http}/#/tree{user.path}")
+    page.get_by_role("navigation", name="Path").get_by_text(user.name).wait_for()
+    press(page, "Sign in")
+    page.get_by_label("User").fill(user.login)
+    page.get_by_label("Password").fill("pw")
+    page.keyboard.press("Enter")
+    page.get_by_role("dialog").wait_for(state="detached")
+    press(page, "Copy")
+    press(page, "Preview")
+    page.get_by_text("Roles belong to paths").wait_for()

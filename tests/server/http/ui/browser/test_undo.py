@@ -148,7 +148,7 @@ def test_undo_of_a_load_gives_access_back_but_opens_no_later_value(visit, app, c
         button(page, "Undo").click()
         dialog.get_by_text("/u-load/mode becomes more open than it is now").wait_for()
         dialog.get_by_text("changed again since").wait_for()
-        confirm(dialog)
+        confirm(dialog, "Undo")
         assert state(ann, "/u-load/mode") == (b"old", [APP, ANN])
         assert state(ann, "/u-load/key") == (b"for ann", [ANN])
 

@@ -2,7 +2,7 @@
 
 import { field, openDialog } from "/page/js/dialogs.js";
 import { h } from "/page/js/dom.js";
-import { namedText } from "/page/js/format.js";
+import { namedPath } from "/page/js/format.js";
 import { askRestore } from "/page/js/node/restore.js";
 import { checkPath, isInside } from "/page/js/paths.js";
 
@@ -15,7 +15,7 @@ export function askCopy(source) {
   });
   let path = null;
   const { dialog } = openDialog({
-    title: `Copy ${namedText(source)}`,
+    title: `Copy ${namedPath(source)}`,
     body: field(
       "New path",
       input,

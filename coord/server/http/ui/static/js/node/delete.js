@@ -10,9 +10,10 @@ import {
   bytes as size,
   count,
   counted,
-  namedText,
+  namedPath,
   pathElement,
   sessionName,
+  shownPath,
 } from "/page/js/format.js";
 import { allPaths, listed as named, showAllButton } from "/page/js/lists.js";
 import { undoButton } from "/page/js/node/restore.js";
@@ -30,7 +31,8 @@ const PATIENCE = { patienceMs: 60_000 };
 const NOT_ATOMIC = "The deletion is not atomic.";
 
 const hasChildren = (node) => node.count > 1;
-const isRestorable = (node) => !node.protected.paths.includes(node.path);
+const isRestorable = (node) =>
+  !node.stat.owner_session && ![...node.protected.paths, ...node.skipped.paths].includes(node.path);
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 const routeOf = ({ path }) => `/v1/deletable${escaped(path)}`;
 
@@ -53,21 +55,21 @@ class DeleteDialog {
       autocapitalize: "off",
       spellcheck: "false",
       autofocus: true,
-      "aria-label": `Type ${path} to confirm`,
+      "aria-label": `Type ${namedPath(path)} to confirm`,
     });
     const request = `Type the ${this.isOne ? "path" : "parent's path"} to confirm `;
     this.confirm = h(
       "div.field",
       {},
-      h("label", {}, request, h("span.mono.muted.name", {}, namedText(path))),
+      h("label", {}, request, h("span.mono.muted.name", {}, shownPath(path))),
       this.typed,
     );
     const isRecursive = nodes.some(({ stat }) => stat.children);
     this.confirm.hidden = !isRecursive;
     this.opened = openDialog({
       title: this.isOne
-        ? `Delete ${namedText(path)}`
-        : `Delete ${count(nodes.length)} children of ${namedText(path)}`,
+        ? `Delete ${namedPath(path)}`
+        : `Delete ${count(nodes.length)} children of ${namedPath(path)}`,
       body: [this.what, this.confirm],
       action: this.actionText,
       tone: "danger",
@@ -81,7 +83,10 @@ class DeleteDialog {
     closed.then(() => this.deletion.report());
     this.hasFailed = false;
     this.listsAll = false;
-    this.opened.listen("login", () => this.survey());
+    this.opened.listen("login", () => {
+      this.typed.value = ""; // The new list needs its own confirmation.
+      this.survey();
+    });
     this.opened.listen("reload", () => this.hasFailed && this.survey());
     this.survey();
   }
@@ -185,7 +190,7 @@ class DeleteDialog {
   }
 }
 
-/** Returns the `stat`, `count`, `fingerprint` and `protected` descendants of each znode that still exists. */
+/** Returns the `stat`, `count`, `fingerprint`, `protected` and `skipped` of each znode that still exists. */
 async function countAll(nodes, visit) {
   const countOne = (node) =>
     visit.get(routeOf(node), {}, PATIENCE).catch((problem) => {
@@ -251,7 +256,7 @@ class Deletion {
       this.left.filter(hasChildren),
       this.left.filter((node) => !hasChildren(node)),
     ];
-    for (const path of protectedIn(this.left).paths.slice(0, PROTECTED_MAX))
+    for (const path of gathered(this.left, "protected").paths.slice(0, PROTECTED_MAX))
       if (path !== this.path) this.protected.add(path);
     this.canUndo ||= this.left.some(isRestorable);
     // A transaction cannot compare ACL versions.
@@ -297,16 +302,18 @@ class Deletion {
   }
 }
 
-function protectedIn(nodes) {
-  const paths = nodes.flatMap((node) => node.protected.paths);
-  return { count: sum(nodes.map((node) => node.protected.count)), paths };
+/** Joins the `protected` or the `skipped` znodes of several counts. */
+function gathered(nodes, kind) {
+  const paths = nodes.flatMap((node) => node[kind].paths);
+  return { count: sum(nodes.map((node) => node[kind].count)), paths };
 }
 
 function restorable(nodes) {
-  const found = protectedIn(nodes);
-  const which = found.count
-    ? "the others, except for ephemeral znodes"
-    : "all but ephemeral znodes";
+  const [found, skipped] = [gathered(nodes, "protected"), gathered(nodes, "skipped")];
+  const which =
+    found.count || skipped.count
+      ? "the others, except for ephemeral znodes"
+      : "all but ephemeral znodes";
   return [
     found.count > 0 &&
       h(
@@ -314,6 +321,15 @@ function restorable(nodes) {
         {},
         `You will not be able to restore ${named(found)}, or anything below, because you lack the permissions to read or recreate it.`,
         allPaths(found),
+      ),
+    skipped.count > 0 &&
+      h(
+        "p.doubt.wrap",
+        {},
+        "You will not be able to restore ",
+        named(skipped),
+        ", or anything below, because a restore skips locks, elections and containers of ephemeral znodes.",
+        allPaths(skipped),
       ),
     nodes.some(isRestorable) &&
       h("p.muted", {}, `While the history lasts, the parent's Deleted tab can restore ${which}.`),

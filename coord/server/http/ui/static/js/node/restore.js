@@ -24,6 +24,13 @@ const TYPING_MS = 400;
 const RESTORING = { action: "Restore", done: "Restored", past: "restored", input: "history" };
 const COPYING = { action: "Copy", done: "Copied to", past: "copied", input: "subtree" };
 const LOADING = { action: "Load", done: "Loaded", past: "loaded", input: "file" };
+const UNDOING = {
+  action: "Undo",
+  title: "Undo the changes to",
+  done: "Undid the changes to",
+  past: "undone",
+  input: "history",
+};
 const KEEP_ACLS = "Keep the current ACLs; new znodes get their parent's";
 const VALUE_ONLY = "Restore only the value, and keep the current ACL";
 /** The options that each option turns off. */
@@ -36,7 +43,9 @@ const OPPOSITES = {
   recursive: ["keep_acls"],
 };
 /** Finds the arguments that the server offers when it refuses to open a znode. */
-const CHOICES = /(?:\. Choose:|;) (allow_open writes .*)/;
+const CHOICES = /(?:\. Choose:|;) ((?:a revert to revision \d+ with )?allow_open writes .*)/;
+/** An undo never recreates a znode more open than its parent has become, even with `allow_open`. */
+const FORMER_ACL = "To get a deleted znode's former ACL, use Restore in the parent's Deleted tab.";
 /** Finds the znode in the server's refusal to read or write it. */
 const BLOCKING =
   /^(\/.*) has changed, and an ACL|^the ACL of (\/.*) does not allow|^cannot \w+ (?:the ACL of )?(\/.*): /;
@@ -59,7 +68,7 @@ export function undoButton(target) {
  * user chooses otherwise. With a `revision` as well, it undoes all deletes of children since then.
  * { path, revisions, recursive, exclude, allow_open } undoes those revisions, { path, source } copies a
  * subtree, and { path, file: { blob, name } } loads an export. With `keep_acls`, true or false, the user
- * can choose to restore only the value.
+ * can choose to restore only the value. `words` replaces the dialog's wording.
  */
 export function askRestore(target) {
   if (app.isSignedIn) {
@@ -73,7 +82,7 @@ export function askRestore(target) {
 }
 
 class RestoreDialog {
-  constructor({ path, deletedAt, file, ...given }) {
+  constructor({ path, deletedAt, file, words, ...given }) {
     const {
       source,
       revisions,
@@ -94,10 +103,12 @@ class RestoreDialog {
     };
     this.file = file;
     this.wanted.deleted_until = deletedAt;
-    this.words = file ? LOADING : source ? COPYING : RESTORING;
+    this.words = words ?? (file ? LOADING : source ? COPYING : RESTORING);
+    /** In an undo, `allow_open` has an effect only if the undone write asked for it. */
+    this.mayOpen = revisions === undefined || Boolean(given.allow_open);
     /** The displayed preview's arguments and fingerprint, or null. */
     this.shown = null;
-    /** After a failed write, the fingerprint of the difference that the user had confirmed. */
+    /** The fingerprint of the difference that the user asked to see, or has confirmed since. */
     this.confirmed = null;
     this.isRestored = false;
     this.limit = LISTED;
@@ -128,9 +139,9 @@ class RestoreDialog {
     };
     for (const [name, label] of Object.entries(this.options)) label.hidden = !offered[name];
     this.exclusions = this.exclusionsField();
-    const what = source ? `${namedText(source)} to ` : file ? `${namedText(file.name)} at ` : "";
+    const what = source ? `${namedPath(source)} to ` : file ? `${namedText(file.name)} at ` : "";
     const { dialog, button, close, visit, setReady, listen } = openDialog({
-      title: `${this.words.action} ${what}${namedPath(path)}`,
+      title: `${this.words.title ?? this.words.action} ${what}${namedPath(path)}`,
       body: [this.view, h("div", {}, Object.values(this.options)), this.exclusions],
       note: this.consent,
       action: this.words.action,
@@ -165,6 +176,7 @@ class RestoreDialog {
     const previewSoon = debounced(TYPING_MS, () => this.preview());
     const oninput = () => {
       this.wanted.exclude = this.excluded.value.split("\n").filter((line) => line.trim());
+      this.confirmed = null;
       this.discardPreview();
       previewSoon();
     };
@@ -268,14 +280,19 @@ class RestoreDialog {
       return;
     }
     if (plan.operations) this.offer(plan, wanted);
+    this.confirmed ??= plan.fingerprint;
     if (plan.slow_counters) this.options.skip_counters.hidden = false;
     if (plan.descendants_changed) this.options.recursive.hidden = false;
-    if (plan.kept_acls.count) this.options.allow_open.hidden = false;
+    if (plan.kept_acls.count && this.mayOpen) this.options.allow_open.hidden = false;
     this.button.textContent = this.words.action + (plan.locked_out.count ? " anyway" : "");
     const exposures = plan.exposures.map((exposure) => this.exposure(exposure));
     this.draw(
       summary(plan, { ...wanted, file: this.file }),
       keptAcls(plan),
+      plan.kept_acls.count > 0 &&
+        wanted.revisions &&
+        (wanted.allow_open || !this.mayOpen) &&
+        h("p.muted", {}, FORMER_ACL),
       exposures,
       openedValues(plan),
       this.warnings(plan),
@@ -296,14 +313,18 @@ class RestoreDialog {
 
   /**
    * Enables the button for a plan. The user must first tick a box if the plan opens a protected value,
-   * or if it has taken the place of the plan that they confirmed.
+   * or if it has taken the place of the plan that they saw, for example after a new login.
    */
   offer({ fingerprint, read_at, opened }, wanted) {
     this.shown = { ...wanted, fingerprint, read_at, confirm_open: opened.count > 0 };
     const isNew = this.confirmed !== null && this.confirmed !== fingerprint;
     this.setReady(!opened.count && !isNew);
     if (!opened.count && !isNew) return;
-    const box = h("input", { type: "checkbox", onchange: () => this.setReady(box.checked) });
+    const onchange = () => {
+      if (box.checked) this.confirmed = fingerprint;
+      this.setReady(box.checked);
+    };
+    const box = h("input", { type: "checkbox", onchange });
     const text = opened.count
       ? `Open ${counted(opened.count, "protected value")}`
       : "I have read the new difference";
@@ -328,9 +349,12 @@ class RestoreDialog {
     const blocking = BLOCKING.exec(problem.message)?.slice(1).find(Boolean);
     const said = problem.message;
     const choices = CHOICES.exec(said)?.[1] ?? "";
-    for (const name of ["allow_open", "keep_acls", "recursive"])
-      if (choices.includes(name)) this.options[name].hidden = false;
-    problem.message = this.inOwnWords(said);
+    const canOpen = this.mayOpen && choices.startsWith("allow_open");
+    const offered = ["keep_acls", "recursive"].filter((name) => choices.includes(name));
+    if (canOpen) offered.push("allow_open");
+    for (const name of offered) this.options[name].hidden = false;
+    problem.message = this.inOwnWords(said, offered.length > 0);
+    if (choices && !canOpen) addSentence(problem, FORMER_ACL);
     // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
     const isMistake =
       this.file &&
@@ -345,10 +369,10 @@ class RestoreDialog {
   }
 
   /** The server's advice names the arguments of its API, which this dialog lacks or labels differently. */
-  inOwnWords(message) {
+  inOwnWords(message, hasOptions) {
     return message
       .replace(/(, or|\. To load all of it at .*,) give from_path .*/, "")
-      .replace(CHOICES, ". Choose an option below")
+      .replace(CHOICES, hasOptions ? ". Choose an option below" : "")
       .replace("set skip_counters", 'select "Do not advance sequence counters"')
       .replace(/^exclude (?=\/)/, "The path to leave out ")
       .replace(". Keeping the present ACLs avoids this", (advice) =>
@@ -369,6 +393,7 @@ class RestoreDialog {
 
   goTo(revision) {
     this.wanted.revision = revision;
+    this.confirmed = null;
     return this.preview();
   }
 
@@ -393,6 +418,10 @@ class RestoreDialog {
         allPaths(plan.unmatched_exclusions),
       ],
       this.wanted.source && plan.exists && existing(this.path, this.wanted),
+      plan.has_roles &&
+        plan.operations &&
+        (this.wanted.source || this.file) &&
+        `Roles belong to paths, so the roles that cover ${namedPath(this.path)} decide who has access there, together with the ACLs.`,
       !this.isUndelete &&
         plan.before_deletes && [
           "This revision is in the middle of a series of deletes, so some znodes would stay deleted. ",
@@ -448,7 +477,10 @@ class RestoreDialog {
     }
     this.isRestored = true;
     const kept = kept_acls.count ? ` Kept the stricter ACL of ${listed(kept_acls)}.` : "";
-    toast(`${this.words.done} ${namedText(this.path)}.${kept}`, undo && undoButton(undo));
+    toast(
+      `${this.words.done} ${namedPath(this.path)}.${kept}`,
+      undo && undoButton({ ...undo, words: UNDOING }),
+    );
   }
 
   explained(problem) {
@@ -465,7 +497,7 @@ class RestoreDialog {
     if (undo) {
       const onclick = () => {
         this.close();
-        askRestore(undo);
+        askRestore({ ...undo, words: UNDOING });
       };
       problem.remedy = [h("button.small", { type: "button", onclick }, "Undo the applied part")];
     }
@@ -494,7 +526,7 @@ function existing(path, { only_missing }) {
   const effect = only_missing
     ? "is merged into it, and adds only the missing znodes"
     : "replaces it and its descendants";
-  return `${namedText(path)} already exists. The copy ${effect}.`;
+  return `${namedPath(path)} already exists. The copy ${effect}.`;
 }
 
 function leftDeleted({ count: number, wall_ms }, { only_missing, deleted_until }) {

@@ -26,6 +26,7 @@ const OPEN_ACL = "world:anyone read, write, create, delete, admin";
 
 export function summary({ revision, counts, operations }, wanted) {
   if (!operations && wanted.file) return h("p", {}, "There is nothing to load.");
+  if (!operations && wanted.revisions) return h("p", {}, "There is nothing to undo.");
   if (!operations)
     return h(
       "p",
