@@ -36,6 +36,7 @@ RESERVED = {
         "inherit_rules.py",
         "inheritance.py",
         "recipe_steps.py",
+        "model/work_queues.py",
         # These compare ACLs for a preview; they decide no access.
         "model/exposure.py",
         "revert/acls.py",

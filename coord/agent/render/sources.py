@@ -22,7 +22,7 @@ from coord.agent.render.template import Template
 from coord.agent.tasks import Metric, Report, instance_metrics
 from coord.model.errors import ConnectionLostError, MisuseError, OperationTimeoutError
 from coord.model.instances import checked_address, checked_name
-from coord.model.paths import check_path, name_of, parent_of
+from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.user_input import decode_text
 from coord_client import CachedNode, ChildrenCache, Client, ConnectionState, NodeCache
 from coord_client.discovery import Catalog, Instance, ServiceState, ServiceView
@@ -205,8 +205,11 @@ class Sources:
 
     @property
     def absent(self) -> list[str]:
-        """The paths for which get() found no znode in the last rendering."""
-        return [path for path, node in self._nodes.items() if node is None]
+        """The paths for which get() found no znode in the last rendering. An empty listing counts
+        as one absent child, because a loop over it may read the children that come later."""
+        empty = (key[1] for key in self._used if key[0] == "children" and not self._value(key))
+        missing = (path for path, node in self._nodes.items() if node is None)
+        return [*missing, *(join(path, "child") for path in empty)]
 
     async def _keep(self, used: set[Key]) -> None:
         """Drop the watches and state that ``used`` does not need."""

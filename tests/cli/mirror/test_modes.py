@@ -81,6 +81,8 @@ def test_pull_keeps_the_mode_of_an_existing_file_and_gives_it_to_the_backup(ann)
         ("{{ get('/m/site') }} {{ children('/m') }}", [], 0o644),
         ("{{ get('/m/site/none', '') }} {{ get('/none/a/b', '') }}", [], 0o644),
         ("{{ get('/m/none', '') }}", [], 0o600),
+        ("{% for it in children('/m/key') %}{{ get('/m/key/' ~ it) }}{% endfor %}.", [], 0o600),
+        ("{{ children('/m/site') }}", [], 0o644),
         ("{{ get('/none', '') }} {{ get('/m/none/a/b', '') }}", [], 0o600),
     ],
 )
