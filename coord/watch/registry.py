@@ -32,7 +32,16 @@ class StreamMode(IntEnum):
 
 
 class Stream:
-    __slots__ = ("mode", "owner", "path", "revision", "watch_id", "with_acls", "with_values")
+    __slots__ = (
+        "is_cancelled",
+        "mode",
+        "owner",
+        "path",
+        "revision",
+        "watch_id",
+        "with_acls",
+        "with_values",
+    )
 
     def __init__(
         self,
@@ -53,6 +62,8 @@ class Stream:
         self.revision = 0
         """The revision of the last live event that matched, or 0. If the client may read none of
         the latest events, this is reset to 0, so that the stream is sent a bookmark."""
+        self.is_cancelled = False
+        """Whether the client was told that the stream has ended. Its queued events are dropped."""
 
 
 class Counts(NamedTuple):
@@ -143,6 +154,12 @@ class WatchRegistry:
         if stream is None:
             raise NoWatcherError(f"this connection has no watch stream {watch_id}")
         self._unlink(stream)
+
+    def cancel(self, stream: Stream) -> None:
+        """End a stream, which may be closed already, or have been opened again after a replay."""
+        stream.is_cancelled = True
+        if stream.watch_id in self._streams.get(stream.owner, ()):
+            self.remove_stream(stream.owner, stream.watch_id)
 
     def _unlink(self, stream: Stream) -> None:
         table = self._table_of(stream)

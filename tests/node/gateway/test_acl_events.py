@@ -6,6 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.errors import CompactedError
 from coord.model.events import ChangeKind
 from coord.protocol.native.client import CancelledPush, OneShotPush, StreamPush
 from tests.support.node.accounts import ANN, change, logged_in
@@ -45,8 +46,13 @@ def test_only_a_stream_that_asks_hears_of_acls_that_let_it_read(path, mode, is_r
         watch((single.store.machine.history_id, seen))
 
     heard = [(it.kind, it.path, it.revision, it.data, it.prev_data) for it in changes(asking)]
-    assert heard == [(ChangeKind.ACL, "/a", granted, None, None)]
-    assert changes(plain) == pushes(plain, OneShotPush) == []
+    if path == "/a" and not is_replayed:  # The stream's own znode is unreadable at that moment.
+        assert heard == []
+        assert [type(it.error()) for it in pushes(asking, CancelledPush)] == [CompactedError]
+    else:
+        assert heard == [(ChangeKind.ACL, "/a", granted, None, None)]
+        assert pushes(asking, CancelledPush) == []
+    assert changes(plain) == pushes(plain, OneShotPush) == pushes(plain, CancelledPush) == []
 
 
 def test_a_grant_that_was_taken_back_is_not_replayed():

@@ -5,6 +5,7 @@ Events that the connection's client may not read are left out.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from coord.model.acl import READ, UNPACED_BYTES_MAX, unpack
@@ -13,11 +14,12 @@ from coord.model.errors import CompactedError
 from coord.model.events import ChangeKind
 from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX
 from coord.protocol.native.server import push_in_pieces
+from coord.watch.lockout import LOCKED_OUT, LOCKOUT_KINDS
 from coord.watch.matching import in_order
 from coord.watch.notify import Encodings, pushes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from coord.model.events import Change, WatchEvent
     from coord.node.gateway.base.connection import Connection
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
     from coord.watch.matching import Feed, Heard
     from coord.watch.notify import Frame
-    from coord.watch.registry import Stream
+    from coord.watch.registry import Stream, WatchRegistry
 
 CHECKED_AT_ONCE: Final = 64
 CHANGE_BYTES: Final = 600
@@ -46,7 +48,9 @@ class Publication:
         batch: AppliedBatch,
         events: list[WatchEvent],
         reader: Callable[[], TreeReader],
+        registry: WatchRegistry,
     ) -> None:
+        self._registry = registry
         self.first = batch.first
         self.events = events
         self.size = 0
@@ -56,6 +60,8 @@ class Publication:
         self.has_long_acl = False
         """Whether some event involves an ACL longer than UNPACED_BYTES_MAX.
         If so, events must be sent through ``frames``, which can yield to the event loop."""
+        self._lockout_paths: set[str] = set()
+        """The paths that have an event of LOCKOUT_KINDS. Other streams need no search for one."""
         self._access = HistoryAccess(reader())
         self._parent_acls: dict[str, bytes | None] = {}
         self._acl_loader = reader().acl_loader
@@ -66,12 +72,14 @@ class Publication:
         for the native protocol and the second for ZooKeeper's."""
 
     def weigh(self, start: int, end: int) -> None:
-        """Update ``size`` and ``has_long_acl`` for ``events[start:end]``."""
+        """Update ``size``, ``has_long_acl`` and ``_lockout_paths`` for ``events[start:end]``."""
         for event in self.events[start:end]:
             it = event.change
             values = len(it.data or b"") + len(it.prev_data or b"")
             self.size += CHANGE_BYTES + len(it.path) + len(it.acl) + values
             self.has_long_acl |= len(it.acl) > UNPACED_BYTES_MAX
+            if event.kind in LOCKOUT_KINDS:
+                self._lockout_paths.add(event.path)
 
     def note_parent(self, reader: TreeReader, path: str, deletion: Change | None) -> int:
         """Save the ACL that decides who may receive the CHILDREN events of ``path``, and return its
@@ -108,19 +116,52 @@ class Publication:
             if not count % CHECKED_AT_ONCE:
                 yield _PAUSE
             if stream is not None:
-                yield from pushes(
-                    conn.codec,
-                    stream.watch_id,
-                    self._readable(conn, stream, positions),
-                    with_values=stream.with_values,
-                    shared=self._encodings,
-                )
+                if not stream.is_cancelled:
+                    yield from self._stream_frames(conn, stream, positions)
                 continue
             for position in positions:
                 if self.has_long_acl:
                     for _ in self._load_acl(position):
                         yield _PAUSE
                 yield self.events[position].revision, self.one_shot(conn, position)
+
+    def _stream_frames(
+        self, conn: Connection, stream: Stream, positions: Feed
+    ) -> Iterator[tuple[int, Frame]]:
+        revision = 0
+        if stream.with_acls and stream.path in self._lockout_paths:
+            positions, revision = yield from self._until_lockout(conn, stream, positions)
+        if positions:
+            yield from pushes(
+                conn.codec,
+                stream.watch_id,
+                self._readable(conn, stream, positions),
+                with_values=stream.with_values,
+                shared=self._encodings,
+            )
+        if revision:
+            self._registry.cancel(stream)
+            error = CompactedError(LOCKED_OUT)
+            yield revision, conn.codec.cancelled(stream.watch_id, revision, error)
+
+    def _until_lockout(
+        self, conn: Connection, stream: Stream, positions: Feed
+    ) -> Generator[tuple[int, Frame], None, tuple[Feed, int]]:
+        """Return the events before the revision that locks the client out, and that revision, or
+        all events and 0. A cache must not get the readable part of that revision alone."""
+        for count, position in enumerate(positions, 1):
+            if not count % CHECKED_AT_ONCE:
+                yield _PAUSE
+            event = self.events[position]
+            if event.path != stream.path or event.kind not in LOCKOUT_KINDS:
+                continue
+            if self.has_long_acl:
+                for _ in self._load_acl(position):
+                    yield _PAUSE
+            if not self._may_receive(conn, event):
+                end = bisect_left(positions, event.revision, key=lambda n: self.events[n].revision)
+                return positions[:end], event.revision
+        return positions, 0
 
     def one_shot(self, conn: Connection, position: int) -> bytes:
         """Encode ``events[position]`` for a one-shot or, despite the name, a persistent watch.

@@ -19,6 +19,7 @@ from coord.node.gateway.base.connection import Pause, Phase
 from coord.node.gateway.output.jobs import describe
 from coord.node.gateway.watches.history_cache import LONG_REVISION_CHANGES, HistoryCache
 from coord.protocol.native.server import push_in_pieces
+from coord.watch.lockout import LOCKED_OUT, LOCKOUT_KINDS
 from coord.watch.notify import PART_BYTES_MAX, PART_EVENTS_MAX, event_bytes, split
 from coord.watch.registry import StreamMode
 from coord.watch.replay import events_for
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from coord.node.scheduler import Job
     from coord.store.query.history import Unread
     from coord.store.query.reader import TreeReader
+    from coord.watch.registry import Stream
 
 CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
 """Replay yields to the event loop after it has checked ACLs of this total size."""
@@ -52,6 +54,8 @@ class Behind(NamedTuple):
     watch_id: int
     request: Watch
     revision: int
+    live: Stream | None = None
+    """The stream that fell behind. One of its queued events may yet cancel it."""
 
 
 class CatchUp:
@@ -101,7 +105,7 @@ class CatchUp:
                 self._replies.send(conn, frame)
 
     def _replay(self, conn: Connection, stream: Behind, who: Who) -> Iterator[None]:
-        xid, request, revision = stream
+        xid, request, revision, live = stream
         access = read_access(request.path, who) if request.with_acls else None
         while True:
             missed = self._history.after(self._reader(), revision, request.path)
@@ -114,6 +118,8 @@ class CatchUp:
                 yield from self._send(conn, stream, events[:1], missed.unread)
                 return
             yield from self._send(conn, stream, events, missed.unread)
+            if live is not None and live.is_cancelled:
+                return
             if access and access != read_access(request.path, conn.identities_here):
                 raise CompactedError(GAINED)
             revision, events = missed.end, []
@@ -161,6 +167,14 @@ class CatchUp:
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
                         readable.append(event)
+                    elif (
+                        request.with_acls
+                        and event.path == request.path
+                        and event.kind in LOCKOUT_KINDS
+                        # A lockout that has ended shows as a skipped ``aversion`` instead.
+                        and not access.may_read(event.path, conn.identities_here)
+                    ):
+                        raise CompactedError(LOCKED_OUT)
         return readable
 
     def _send(

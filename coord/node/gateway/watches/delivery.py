@@ -91,7 +91,7 @@ class Delivery:
     def _distribute(self, batch: AppliedBatch, matching: Matching) -> Iterator[int]:
         """Pass the events to their connections. Yields the cost of each piece of work, so that the
         caller can pause when the costs reach STEP_ITEMS."""
-        publication = Publication(batch, matching.events, self._tree.get)
+        publication = Publication(batch, matching.events, self._tree.get, self._registry)
         for at in range(0, len(matching.events), STEP_ITEMS):
             publication.weigh(at, at + STEP_ITEMS)
             yield min(len(matching.events) - at, STEP_ITEMS)

@@ -134,7 +134,7 @@ class Streams:
                 watch = rq.Watch(
                     stream.path, int(stream.mode), stream.with_values, None, stream.with_acls
                 )
-                behind.append(Behind(stream.watch_id, watch, revision))
+                behind.append(Behind(stream.watch_id, watch, revision, stream))
         if behind:
             self._catch_up.start(conn, behind)
         return rest
