@@ -1,4 +1,4 @@
-"""Once a client may read a znode, its caches show it."""
+"""Once a client may read a znode, its caches show it. A cache that has lost access says so."""
 
 from __future__ import annotations
 
@@ -10,7 +10,18 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import READ
-from coord_client import Acl, ChildrenCache, LiveConfig, NodeCache, TreeCache, digest_id
+from coord.model.errors import AuthFailedError, NoAuthError
+from coord_client import (
+    Acl,
+    ChildrenCache,
+    Group,
+    LiveConfig,
+    Lock,
+    NodeCache,
+    ServiceView,
+    TreeCache,
+    digest_id,
+)
 from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.virtual import in_virtual_time
 from tests.support.node import accounts
@@ -61,7 +72,9 @@ async def test_a_configuration_gets_the_value_that_was_set_during_a_lockout(clus
     async with client_of(cluster) as client, LiveConfig(client, "/c") as config:
         cluster.set_readable("/c", readable=False)
         cluster.write(rq.Set("/c", b"2", -1))
-        assert await config.wait_for() == 1
+        with pytest.raises(NoAuthError):
+            await config.wait_for()
+        assert config.require() == 1
         cluster.set_readable("/c", readable=True)
         await client.get("/c")
         assert config.is_stale or config.value == 2
@@ -238,3 +251,108 @@ async def test_caches_match_the_tree_after_lockouts_that_race_with_their_reads(c
         await whole.wait_for()
         await node.wait_for()
         assert (data_of(whole), node.node.data) == (tree, tree["/t/a"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_connected", [True, False])
+@pytest.mark.parametrize("loss", ["acl", "role"])
+@in_virtual_time
+async def test_a_locked_out_cache_says_so_delays_no_lock_and_recovers(
+    cluster, caplog, loss, is_connected
+):
+    def set_access(*, readable):
+        if loss == "acl":
+            cluster.set_readable("/t", readable=readable)
+        elif readable:
+            edit_accounts(cluster, "grant", role="app", access="read", path="/t")
+        else:
+            edit_accounts(cluster, "revoke", role="app", path="/t")
+
+    cluster.create("/t", b"1")
+    create(cluster, "/lock")
+    edit_accounts(cluster, "add_role", role="app", grants=[["/t", "read"], ["/lock", "write"]])
+    edit_accounts(cluster, "add_user", name="ann", password="open sesame", add_roles=["app"])
+    async with client_of(cluster) as client, contextlib.AsyncExitStack() as stack:
+        await client.add_auth("digest", accounts.ANN)
+        copies = [kind(client, "/t") for kind in (LiveConfig, NodeCache, ChildrenCache, TreeCache)]
+        copies.append(ServiceView(client, "t", root="/"))
+        for each in copies:
+            await stack.enter_async_context(each)
+        if not is_connected:
+            cluster.cut()
+        set_access(readable=False)
+        cluster.write(rq.Set("/t", b"2", -1))
+        await until(lambda: all(isinstance(each.error, NoAuthError) for each in copies))
+        async with Lock(client, "/lock"):
+            await asyncio.sleep(100)
+        assert all(each.is_stale for each in copies)
+        assert (copies[0].require(), copies[1].node.data) == (1, b"1")
+        assert sum("/t" in it.getMessage() for it in caplog.records) == len(copies)
+
+        set_access(readable=True)
+        await asyncio.sleep(10)
+        assert [(each.is_stale, each.error) for each in copies] == [(False, None)] * len(copies)
+        assert (copies[0].require(), copies[1].node.data) == (2, b"2")
+
+
+@in_virtual_time
+async def test_a_cache_reports_a_refused_login_and_a_default_still_stands_in(cluster):
+    async with (
+        cache_of_ann(cluster) as (client, cache),
+        LiveConfig(client, "/t/absent", default=7) as config,
+    ):
+        edit_accounts(cluster, "update_user", name="ann", password="another one")
+        await until(lambda: isinstance(cache.error, AuthFailedError))
+        assert isinstance(config.error, AuthFailedError)
+        assert (cache.is_stale, cache.children("/t"), config.require()) == (True, ["b"], 7)
+        edit_accounts(cluster, "update_user", name="ann", password="open sesame")
+        await until(lambda: not cache.is_stale)
+        assert cache.error is None
+
+
+@in_virtual_time
+async def test_a_locked_out_cache_waits_without_requests_and_notices_a_deletion(cluster):
+    create(cluster, "/t")
+    async with client_of(cluster) as client, NodeCache(client, "/t") as cache:
+        cluster.set_readable("/t", readable=False)
+        await until(lambda: cache.error)
+        cluster.received.clear()
+        for _ in range(20):
+            cluster.write(rq.Set("/t", b"new", -1))
+            await asyncio.sleep(1)
+        assert (count(cluster, rq.Watch), count(cluster, rq.Get)) == (0, 0)
+        cluster.remove("/t")
+        await asyncio.sleep(2)
+        assert (cache.node, cache.error, cache.is_stale) == (None, None, False)
+
+
+@in_virtual_time
+async def test_a_cache_shows_no_part_of_the_transaction_that_locks_it_out(cluster):
+    create(cluster, "/t", "/t/a")
+    async with client_of(cluster) as client, TreeCache(client, "/t") as cache:
+        closed = [Acl(READ, "sasl", "bob")]
+        await client.set("/t/a", b"before")
+        await client.transaction().set("/t/a", b"part").set_acl("/t", closed).commit()
+        assert cache.is_stale
+        await until(lambda: cache.error)
+        assert cache.get("/t/a").data == b"before"
+
+
+@in_virtual_time
+async def test_a_group_view_keeps_its_members_through_a_recursive_lockout(cluster):
+    async with client_of(cluster) as client:
+        group = Group(client, "/g")
+        await group.join("stays")
+        leaving = await group.join("leaves")
+        async with group.view() as view:
+            seen = []
+            view.on_change(lambda members: seen.append(sorted(members)))
+            for path in ("/g", "/g/stays"):
+                cluster.set_readable(path, readable=False)
+            await leaving.leave()
+            await until(lambda: isinstance(view.error, NoAuthError))
+            assert (view.is_stale, sorted(view.members)) == (True, ["leaves", "stays"])
+            for path in ("/g", "/g/stays"):
+                cluster.set_readable(path, readable=True)
+                await asyncio.sleep(1)
+            assert (view.is_stale, view.error, seen) == (False, None, [["stays"]])

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from coord.model.acl import ADMIN
+from coord.model.errors import NoAuthError
 from coord_client import OPEN, READ_ONLY, Acl, DecodeError, LiveConfig, connect, errors, sync
 from coord_client.caches import config as config_module
 from tests.support.polling import until
@@ -114,7 +115,9 @@ async def test_an_unreadable_znode_does_not_count_as_absent(client):
     await client.put("/c", b"1")
     async with LiveConfig(client, "/c", default=0) as config:
         await client.set_acl("/c", [Acl(ADMIN, "world", "anyone")])
-        assert (await config.wait_for(), config.source) == (1, "cluster")
+        with pytest.raises(NoAuthError):
+            await config.wait_for()
+        assert (config.require(), config.source) == (1, "cluster")
 
 
 def test_an_empty_znode_is_a_value_only_if_it_decodes(coord_cluster):

@@ -16,6 +16,7 @@ from typing import Any, Final, Self, TypeVar
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.model.errors import (
+    AuthFailedError,
     ConnectionLostError,
     CoordError,
     MisuseError,
@@ -1041,6 +1042,15 @@ class Client:
         feed = ChangeFeed(self._watches, self.server_path(path), mode)
         self._watches.add(feed)
         return feed
+
+    @property
+    def login_error(self) -> CoordError | None:
+        """The refusal of a login that keeps the client from reconnecting, or None.
+
+        :meta private:
+        """
+        refusal = self._session.login_refusal
+        return AuthFailedError(refusal) if refusal else None
 
     @property
     def is_forked(self) -> bool:

@@ -115,7 +115,7 @@ class WatchTable:
         elif isinstance(push, CancelledPush):
             subscription = self._by_id.pop(push.watch_id, None)
             if subscription is not None:
-                subscription.watch_id = 0
+                subscription.watch_id, subscription.was_cancelled = 0, True
                 subscription.set_exception(push.error())
 
     def renew(self, epoch: int = 0) -> None:
@@ -197,6 +197,8 @@ class Subscription:
         self.is_asked = False
         self.is_behind = False
         self.is_closed = False
+        self.was_cancelled = False
+        """Whether the server has ever ended a registered watch of this stream."""
 
     def request(self) -> Request:
         """Build the next request, and discard the parts of an incomplete revision."""
@@ -431,7 +433,7 @@ class ChangeFeed(Subscription):
     listing again.
 
     It also fails if it resumes with other read access, because no event says what has become
-    readable.
+    readable. The server cancels it if the client may no longer read the znode at ``path``.
     """
 
     def __init__(self, table: WatchTable, path: str, mode: int) -> None:

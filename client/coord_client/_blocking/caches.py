@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
-from coord.model.errors import ConnectionLostError, MisuseError
+from coord.model.errors import ConnectionLostError, CoordError, MisuseError
 from coord_client._api.client import Client
 from coord_client._blocking.callbacks import CLOSE_WAIT_S, Overflow, time_left_s
 from coord_client._blocking.loop_thread import Background
@@ -192,8 +192,8 @@ class SyncFollower(Generic[T, R]):
 
     @property
     def is_stale(self) -> bool:
-        """Whether this object is disconnected, loading, catching up, closed or in a forked
-        child."""
+        """Whether this object is disconnected, loading, catching up, refused access, closed or in
+        a forked child."""
         return self._inner.is_stale
 
 
@@ -234,6 +234,11 @@ class SyncCache(SyncFollower[CacheUpdate, int], Generic[C]):
         call returns at once, and the cache is stale (and empty, if new) until loaded.
         """
         return self._start(self._inner.start(timeout_s, wait=wait), timeout_s, wait=wait)
+
+    @property
+    def error(self) -> CoordError | None:
+        """The error that keeps the cache from loading, such as NoAuthError, or None."""
+        return self._inner.error
 
     def snapshot(self) -> Snapshot:
         """Return an immutable mapping from path to znode, with its revision."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Self, TypeVar
 
+from coord.model.errors import CoordError
 from coord_client._api.client import Client
 from coord_client._blocking.caches import SyncFollower
 from coord_client._blocking.loop_thread import Background
@@ -101,6 +102,11 @@ class SyncView(SyncFollower[T, T]):
     """A live view of services. Reads are local, and give the last known state in an outage."""
 
     _inner: View[T]
+
+    @property
+    def error(self) -> CoordError | None:
+        """The error that keeps the view from loading, such as NoAuthError, or None."""
+        return self._inner.error
 
     def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
         """Load the view and keep it current. The service need not exist.

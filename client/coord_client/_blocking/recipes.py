@@ -487,8 +487,7 @@ class SyncGroup:
         """Return a live view of the members, to be used in a ``with`` block.
 
         With ``background``, entering does not wait: the view is empty and stale until it loads.
-        Otherwise entering waits up to ``timeout_s``. If that is None, it waits for the cluster
-        without limit, but the request that lists the members has the client's default timeout.
+        Otherwise entering waits up to ``timeout_s`` (None: no limit).
         """
         return SyncGroupView(
             self._background, self._inner.view(background=background, timeout_s=timeout_s)
@@ -558,6 +557,11 @@ class SyncGroupView:
     def is_stale(self) -> bool:
         """Whether ``members`` may be outdated, as when the view is disconnected or loading."""
         return self._inner.is_stale
+
+    @property
+    def error(self) -> CoordError | None:
+        """The error that keeps the view from loading, such as NoAuthError, or None."""
+        return self._inner.error
 
     def wait_changed(self, timeout_s: float | None = None) -> Mapping[str, bytes]:
         """Block until the members have changed since this thread's previous call, and return them.

@@ -9,6 +9,9 @@ watch cannot resume after a reconnect, the cache loads again.
 
 Znodes that become readable are read in the same way, while the rest of the cache goes on following
 the watch; see ``repair``.
+
+If the client may no longer read the cache's own znode, the server cancels the watch, and the next
+load is refused. The cache keeps that load's watch, and loads again when it reports the znode.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ import contextlib
 import itertools
 import math
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
 from typing import ClassVar, Final, Self
 
@@ -29,6 +32,7 @@ from coord.model.errors import (
     CoordError,
     ListingExpiredError,
     MisuseError,
+    NoAuthError,
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join
@@ -37,7 +41,7 @@ from coord_client._api.arguments import check_async_client, checked_path
 from coord_client._api.client import Client
 from coord_client._api.listeners import Callbacks, Progress
 from coord_client._api.watches import ChangeFeed
-from coord_client._network.retry import TRANSIENT
+from coord_client._network.retry import TRANSIENT, failed_term_pause_ms
 from coord_client._runtime.forks import fork_count
 from coord_client._runtime.log import log, repr_of
 from coord_client._runtime.loops import check_loop
@@ -54,10 +58,14 @@ from coord_client.caches.contents import (
     merge,
 )
 from coord_client.caches.loading import Scope, pages
-from coord_client.caches.repair import Gaps, Records, has_place, reread
+from coord_client.caches.repair import Gaps, Records, has_place, reread, still_existing
 
 _RETRIED: Final = (CompactedError, ConnectionLostError, ListingExpiredError)
 """Errors that cause a reload without being reported, in addition to the TRANSIENT codes."""
+_REFUSALS_COUNTED: Final = 5
+"""Limits the pause after a refused watch to 8 s. No event reports that a role allows it again."""
+_RECHECK_S: Final = 60.0
+"""How long a refused cache relies on its watch, which does not report a new client address."""
 
 
 def _record(change: WatchChange) -> bytes | None:
@@ -72,8 +80,10 @@ class Cache:
 
     Two reads can see different revisions; use :meth:`snapshot` to read at a single one.
 
-    A cache omits the znodes that the client may not read, and adds them once it may. A cached znode
-    that becomes unreadable keeps its last state until access returns or the cache loads again.
+    A cache omits the descendants that the client may not read, and adds them once it may. A cached
+    one that becomes unreadable keeps its last state until access returns or the cache loads again.
+    If the znode at ``path`` becomes unreadable, the cache keeps its contents, is stale and has an
+    :attr:`error` until access returns.
 
     Acquiring a lock, leadership, partition or job waits for the client's stale caches to catch up,
     which counts toward the call's ``timeout_s``.
@@ -103,6 +113,12 @@ class Cache:
         self._task: asyncio.Task[None] | None = None
         self._is_in_use = False
         self._error: CoordError | None = None
+        self._loads = 0
+        """How many loads have begun."""
+        self._failed_load = 0
+        """The number of the load that last set ``_error``."""
+        self._wanted_load = 0
+        """The number of the load that a caller waits for. It begins without the usual pause."""
         self._progress = Progress()
         self._callbacks: Callbacks[CacheUpdate] = Callbacks(path)
         self._iterators: weakref.WeakSet[Updates] = weakref.WeakSet()
@@ -190,13 +206,20 @@ class Cache:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the cache is disconnected, loading, catching up, closed or in a forked child."""
+        """Whether the cache is disconnected, loading, catching up, refused access, closed or in a
+        forked child."""
         feed = self._feed
         is_connected = self._client.state is ConnectionState.CONNECTED
         is_forked = self._forks != fork_count()
         # A repair sets _repairing before it resets _gaps, so another thread must read _gaps first.
         has_gaps = bool(self._gaps or self._repairing)
         return is_forked or not is_connected or feed is None or not feed.is_synced or has_gaps
+
+    @property
+    def error(self) -> CoordError | None:
+        """The error that keeps the cache from loading, or None. It is NoAuthError while the client
+        may not read ``path``, and AuthFailedError while the client's login is refused."""
+        return self._client.login_error or self._error
 
     def snapshot(self) -> Snapshot:
         """Return the contents with their revision, unaffected by later changes.
@@ -246,6 +269,7 @@ class Cache:
         limit_s = self._client.limit_s(timeout_s)
         try:
             async with asyncio.timeout(limit_s):
+                await self._retry_refused_load()
                 await self._reach(revision)
         except TimeoutError:
             raise self._client.timed_out(f"waiting for the cache of {self.path}", limit_s) from None
@@ -262,6 +286,23 @@ class Cache:
         if self.is_stale:
             with contextlib.suppress(CoordError):
                 await self._reach(None)
+
+    async def wait_closed(self) -> None:
+        """Wait until the cache or its client is closed.
+
+        :meta private:
+        """
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    async def _retry_refused_load(self) -> None:
+        """Have a refused cache load again, because access may have returned before this call."""
+        if isinstance(self._error, NoAuthError) and self._client.state is ConnectionState.CONNECTED:
+            wanted = self._wanted_load = self._loads + 1
+            self._progress.set()
+            await self._progress.until(
+                lambda: self._error is None or self._failed_load >= wanted or self._is_closed
+            )
 
     async def _reach(self, revision: int | None) -> None:
         for attempt in itertools.count(1):
@@ -300,28 +341,67 @@ class Cache:
         return await feed.sync(lambda: self._client.sync(timeout_s=math.inf))
 
     async def _run(self) -> None:
-        failures = 0
+        failures, may_be_lockout = 0, False
         while self._client.state is not ConnectionState.CLOSED:
+            self._loads += 1
+            feed = None
             try:
                 feed = self._client.change_feed(self.path, recursive=self._SCOPE is not Scope.NODE)
-                with contextlib.closing(feed):
-                    await self._load(feed)
-                    failures = 0
-                    while True:
-                        if self._gaps:
-                            await self._repair(feed)
-                        else:
-                            await self._advance(feed, partial(self._apply, feed))
+                await self._load(feed, keeps_unreadable=may_be_lockout)
+                failures, may_be_lockout = 0, False
+                while True:
+                    if self._gaps:
+                        await self._repair(feed)
+                    else:
+                        await self._advance(feed, partial(self._apply, feed))
             except CoordError as error:
-                if not isinstance(error, _RETRIED) and error.code not in TRANSIENT:
-                    is_new, self._error = self._error is None, error
-                    if is_new:
-                        self._report(error)
+                self._fail(error)
+                failures += 1
+                if feed is not None and isinstance(error, NoAuthError):
+                    may_be_lockout = True
+                    if await self._wait_access(feed, failures):
+                        continue
+                elif feed is not None and feed.was_cancelled:
+                    may_be_lockout = True
+                    if failures == 1:  # Pause only if a load fails, because locks wait meanwhile.
+                        continue
             finally:
+                if feed is not None:
+                    feed.close()
                 self._feed = self._newer = None
                 self._progress.set()
-            failures += 1
             await self._client.back_off(failures)
+
+    def _fail(self, error: CoordError) -> None:
+        self._feed = None
+        self._progress.set()
+        if not isinstance(error, _RETRIED) and error.code not in TRANSIENT:
+            is_new, self._error, self._failed_load = self._error is None, error, self._loads
+            if is_new:
+                self._report(error)
+
+    async def _wait_access(self, feed: ChangeFeed, failures: int) -> bool:
+        """Wait until a refused load is worth repeating. Return True if it should begin at once."""
+
+        async def wait_reported() -> bool:
+            if feed.is_closed and not feed.was_cancelled:  # The watch was refused too.
+                refusals = min(failures, _REFUSALS_COUNTED)
+                await asyncio.sleep(failed_term_pause_ms(refusals, self._client.spread()) / 1_000)
+                return True
+            with contextlib.suppress(CoordError, TimeoutError):
+                async with asyncio.timeout(_RECHECK_S):
+                    while batch := await feed.next_batch():
+                        if any(change.path == self.path for change in self._changes(batch)):
+                            return True
+            return False
+
+        reported = asyncio.ensure_future(wait_reported())
+        reported.add_done_callback(lambda _: self._progress.set())
+        try:
+            await self._progress.until(lambda: reported.done() or self._wanted_load > self._loads)
+            return not reported.done() or reported.result()
+        finally:
+            reported.cancel()
 
     def _report(self, error: CoordError) -> None:
         log.warning("cannot load the cache of %s: %s", self.path, error)
@@ -345,7 +425,10 @@ class Cache:
             if not syncing.cancel() and not syncing.cancelled():
                 syncing.exception()  # Mark any error as retrieved; the feed's takes precedence.
 
-    async def _load(self, feed: ChangeFeed) -> None:
+    def _pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
+        return pages(self._client, self.path, self._SCOPE)
+
+    async def _load(self, feed: ChangeFeed, *, keeps_unreadable: bool) -> None:
         contents = Contents(self.path)
         newer: Records = {}
         gaps = Gaps()
@@ -359,15 +442,19 @@ class Cache:
                         gaps.add(change.path, change.stat, batch.revision)
 
         await feed.wait_established()
-        async for page in pages(self._client, self.path, self._SCOPE):
+        async for page in self._pages():
             for path, record in page:
                 contents.put(path, record)
             collect()
+        before, is_first = self._contents, not self._revision
+        kept = await still_existing(self._client, before, contents) if keeps_unreadable else []
         while not feed.is_synced:
             await self._advance(feed, collect)
+        for path in kept:
+            if path not in newer:
+                contents.take_subtree(before, path)
         for path in sorted(newer):  # Parents first, because put() ignores an orphan.
             contents.put(path, newer[path])
-        before, is_first = self._contents, not self._revision
         with self._lock:
             self._contents, self._frozen, self._revision = contents, None, feed.revision
         self._gaps, self._repairing = gaps, Gaps()

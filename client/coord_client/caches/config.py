@@ -113,7 +113,7 @@ class _ConfigCache(NodeCache):
         self._on_failure = report
 
     @property
-    def error(self) -> CoordError | None:
+    def load_error(self) -> CoordError | None:
         return self._error
 
     @property
@@ -135,8 +135,8 @@ class _ConfigCache(NodeCache):
             checking.cancel()
 
     async def _check_absence(self) -> None:
-        """Poll an absent znode, because a watch does not report the creation of an unreadable
-        one."""
+        """Poll an absent znode, because a server of version 0.13 does not report the creation of
+        an unreadable one."""
 
         def is_absent() -> bool:
             return self._feed is not None and self._contents.get(self.path) is None
@@ -296,8 +296,7 @@ class LiveConfig(Generic[T]):
     def is_loaded(self) -> bool:
         """Whether ``value`` has been loaded from the cluster or the file.
 
-        The default also counts as loaded while the znode is known to be absent. If the znode is
-        then created without READ permission for this client, noticing that takes a few seconds.
+        The default also counts as loaded while the znode is known to be absent.
 
         This property stays true during an outage; see :attr:`is_stale`.
         """
@@ -309,7 +308,9 @@ class LiveConfig(Generic[T]):
         return self._is_absent() and self._has_value()
 
     def _is_absent(self) -> bool:
-        return isinstance(self.error, NoNodeError)
+        # A refused login does not count: as in an outage, the znode was last known to be absent.
+        self._before_read()
+        return isinstance(self._cache.load_error or self._error, NoNodeError)
 
     def require(self) -> T:
         """Return ``value`` if :attr:`is_loaded`. Otherwise raise NotLoadedError with the reason."""
@@ -362,6 +363,8 @@ class LiveConfig(Generic[T]):
     @property
     def error(self) -> Exception | None:
         """The error that makes the znode unusable, such as DecodeError or NoNodeError, or None.
+
+        A loss of access is NoAuthError or AuthFailedError; see Cache.error.
 
         The "json" and "toml" decoders reject an empty znode. That is NoNodeError if there is a
         default and the znode has never been set.

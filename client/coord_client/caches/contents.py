@@ -143,6 +143,11 @@ class Contents:
             if not siblings:
                 del self._by_parent[parent]
 
+    def take_subtree(self, other: Contents, path: str) -> None:
+        """Store the znode at ``path`` and its descendants as ``other`` has them."""
+        for each in other.subtree(path):
+            self.put(each, other._record(each))
+
     def copy(self) -> Contents:
         """An independent copy that shares the records."""
         copy = Contents(self.root)

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Container
+from collections.abc import AsyncIterator, Container, Iterable
 
 from coord.model.errors import NoAuthError, NoNodeError
-from coord.model.paths import ROOT, join, parent_of
+from coord.model.paths import ROOT, join, name_of, parent_of
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord_client._api.client import Client
@@ -73,6 +73,34 @@ def _is_below(path: str, ancestors: Container[str], root: str) -> bool:
         if path in ancestors:
             return True
     return False
+
+
+async def still_existing(client: Client, before: Contents, loaded: Contents) -> list[str]:
+    """Return the znodes that a load has left out although their parents list them.
+
+    They are unreadable, as the children are for a moment when a recursive ACL change ends a
+    lockout. Dropping them would look like their deletion.
+    """
+    missing: dict[str, set[str]] = {}
+    for path in before:
+        if path not in loaded and path != loaded.root and has_place(loaded, path):
+            missing.setdefault(parent_of(path), set()).add(name_of(path))
+    found: list[str] = []
+
+    async def read(parent: str) -> None:
+        names: Iterable[str] = missing[parent]
+        try:
+            names = await client.children(parent, level=ReadLevel.SESSION, timeout_s=math.inf)
+        except NoAuthError:
+            pass
+        except NoNodeError:
+            return
+        found.extend(join(parent, name) for name in missing[parent].intersection(names))
+
+    parents = list(missing)
+    for start in range(0, len(parents), READS_IN_FLIGHT):
+        await asyncio.gather(*map(read, parents[start : start + READS_IN_FLIGHT]))
+    return found
 
 
 async def reread(

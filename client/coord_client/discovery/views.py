@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any, Final, Generic, Self, TypeVar
 
-from coord.model.errors import BadArgumentsError, MisuseError
+from coord.model.errors import BadArgumentsError, CoordError, MisuseError
 from coord.model.instances import SERVICES_ROOT, checked_name
 from coord.model.paths import join, name_of, parent_of
 from coord_client._api.arguments import checked_path
@@ -116,6 +116,11 @@ class View(Generic[T]):
     def is_stale(self) -> bool:
         """Whether the view may be outdated; see Cache.is_stale."""
         return self._cache.is_stale
+
+    @property
+    def error(self) -> CoordError | None:
+        """The error that keeps the view from loading, or None; see Cache.error."""
+        return self._cache.error
 
     def on_change(self, callback: Callable[[T], object]) -> Callable[[], None]:
         """Call ``callback`` with each new state; see Cache.on_change."""
