@@ -20,7 +20,7 @@ from typing import Any, Final
 from coord.agent.addresses import Addresses
 from coord.agent.render.template import Template
 from coord.agent.tasks import Metric, Report, instance_metrics
-from coord.model.errors import ConnectionLostError, MisuseError, OperationTimeoutError
+from coord.model.errors import ConnectionLostError, MisuseError, NoAuthError, OperationTimeoutError
 from coord.model.instances import checked_address, checked_name
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.user_input import decode_text
@@ -129,6 +129,11 @@ class Sources:
     def is_stale(self) -> bool:
         return any(watch.is_stale for watch in self._watches.values())
 
+    @property
+    def can_render(self) -> bool:
+        """Whether a rendering need not wait for the sources that the last one read."""
+        return all(map(_is_usable, self._watches.values()))
+
     def lacks_health_of(self, instance: Instance) -> bool:
         """Whether the template reads the service of ``instance``, and that service shows no health
         check result for the instance yet."""
@@ -173,7 +178,7 @@ class Sources:
     async def render(self) -> bytes:
         """Render. Raises CoordError, which is a ConfigError if the template or its data is bad."""
         self.changed.clear()
-        current = {key for key, watch in self._watches.items() if not watch.is_stale}
+        current = {key for key, watch in self._watches.items() if _is_usable(watch)}
         known = {key: self._value(key) for key in self._used if self._watch_key(key) in current}
         known |= {("resolve", query): ip for query, ip in self._addresses.known.items()}
         loop = asyncio.get_running_loop()
@@ -242,7 +247,7 @@ class Sources:
             return await self._addresses.add(key[1])
         while True:  # Retry if the znode left its parent's cache during the wait.
             watch_key = self._watch_key(key)
-            await _wait_current(self._client, await self._watch(watch_key))
+            await _wait_usable(self._client, await self._watch(watch_key))
             if watch_key == self._watch_key(key):
                 return self._value(key)
 
@@ -315,11 +320,20 @@ class Sources:
             self._report("released", message, service=state.name)
 
 
-async def _wait_current(client: Client, watch: Watch) -> None:
-    """Wait until ``watch`` is current, ignoring timeouts while the cluster is reachable."""
-    while watch.is_stale:
+def _is_usable(watch: Watch) -> bool:
+    """Whether ``watch`` is current, or has lost access. It then gives its last state, so that the
+    template's other sources still reach the file."""
+    return not watch.is_stale or (watch.revision > 0 and isinstance(watch.error, NoAuthError))
+
+
+async def _wait_usable(client: Client, watch: Watch) -> None:
+    """Wait until ``watch`` is usable, ignoring timeouts while the cluster is reachable."""
+    while not _is_usable(watch):
         try:
             await watch.wait_for()
+        except NoAuthError:
+            if not watch.revision:
+                raise
         except OperationTimeoutError as error:
             with contextlib.suppress(OperationTimeoutError):
                 if client.state is ConnectionState.CONNECTED:

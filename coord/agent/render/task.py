@@ -176,7 +176,7 @@ class _Renderer:
 
     def refresh(self) -> None:
         """Render again. Skip an intact file during an outage, because the rendering would fail."""
-        if not self._sources.is_stale or not self.is_intact():
+        if self._sources.can_render or not self.is_intact():
             self.wake()
 
     def inspect(self) -> asyncio.Future[None] | None:

@@ -139,7 +139,8 @@ class Pull(Transfer):
         snapshot = self._cache.snapshot()
         files = await asyncio.to_thread(self._scan, snapshot)
         # During an outage, keep the last result, so that a pass can still repair files and reload.
-        if self._omissions is None or not self._cache.is_stale:
+        is_refused = isinstance(self._cache.error, NoAuthError)
+        if self._omissions is None or not self._cache.is_stale or is_refused:
             self._omissions = await self._find_omissions(snapshot, files)
         if self._omissions.needs_reload or self._has_missed_deletion(snapshot, self._omissions):
             self._omissions, self._is_reloading = None, True
