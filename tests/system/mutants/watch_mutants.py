@@ -131,8 +131,8 @@ RESUMING: Final = (
         (54,),
         "a resumed stream does not repeat what it has told",
         _CATCH_UP,
-        "xid, request, revision = stream",
-        "xid, request, revision = stream; revision = max(revision - 1, self._reader().floor)",
+        "xid, request, revision, live = stream",
+        "xid, request, revision, live = stream; revision = max(revision - 1, self._reader().floor)",
     ),
     one(
         "resume-without-replay",
