@@ -425,8 +425,10 @@ class Cache:
             if not syncing.cancel() and not syncing.cancelled():
                 syncing.exception()  # Mark any error as retrieved; the feed's takes precedence.
 
-    def _pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
-        return pages(self._client, self.path, self._SCOPE)
+    async def _pages(self, feed: ChangeFeed) -> AsyncIterator[list[tuple[str, bytes]]]:
+        await feed.wait_established()
+        async for page in pages(self._client, self.path, self._SCOPE):
+            yield page
 
     async def _load(self, feed: ChangeFeed, *, keeps_unreadable: bool) -> None:
         contents = Contents(self.path)
@@ -441,8 +443,7 @@ class Cache:
                     elif change.stat is not None:
                         gaps.add(change.path, change.stat, batch.revision)
 
-        await feed.wait_established()
-        async for page in self._pages():
+        async for page in self._pages(feed):
             for path, record in page:
                 contents.put(path, record)
             collect()
