@@ -253,7 +253,8 @@ class Run:
         finally:
             cluster.network.clear()
         self._enter("healing")
-        await self._heal(cluster)
+        if failure := await self._heal(cluster):
+            self.seen.add("no-recovery", failure)
         await asyncio.sleep(max(QUIET_S, until_s - loop.time()))
 
     async def _until_enough(self, latest_s: float) -> None:
@@ -269,9 +270,9 @@ class Run:
             await self.schedule.run_for(rhythm)
             await asyncio.sleep(QUIET_S)
 
-    async def _heal(self, cluster: Cluster) -> None:
+    async def _heal(self, cluster: Cluster) -> str:
         """Report and restart servers that exited unexpectedly, and wait for the cluster to
-        recover."""
+        recover. Return a sentence if it does not, and otherwise ""."""
         for node in cluster.nodes:
             if node.process.died_by_itself:
                 code = node.process.exit_code
@@ -281,12 +282,13 @@ class Run:
                     f" see {node.process.log_file}",
                 )
                 await node.start()
-        since_s = time.monotonic()
+        since_s, failure = time.monotonic(), ""
         try:
             await cluster.wait_healthy(HEALED_WITHIN_S)
         except ClusterError as error:
-            self.seen.add("no-recovery", f"after every fault was healed the cluster is {error}")
+            failure = f"after every fault was healed the cluster is {error}"
         self.figures["recovered_s"] = round(time.monotonic() - since_s, 3)
+        return failure
 
     async def _settle(self, cluster: Cluster, traffic: Traffic) -> bool:
         """Make the final reads, and return whether all servers have applied the whole log."""

@@ -196,7 +196,7 @@ def test_a_cluster_that_never_recovers_gets_a_verdict(tmp_path, monkeypatch, wor
     async def heal_in_vain(run, cluster):
         monkeypatch.setattr(native, "OPEN_WITHIN_S", 0.1)
         await cluster.nodes[0].process.kill()
-        await heal(run, cluster)
+        return await heal(run, cluster)
 
     monkeypatch.setattr(Run, "_heal", heal_in_vain)
     monkeypatch.setattr(WORKLOADS[workload], "recorded_clients", ())  # Do not wait for a log.

@@ -22,7 +22,7 @@ from jepsen_lite.app.copies import Copy
 from jepsen_lite.app.reports import POLL_S, Reports
 from jepsen_lite.app.turns import Turns, is_repeated_after
 from jepsen_lite.checkers import stale_writes
-from jepsen_lite.checkers.exclusive import SUPPLY_WORK, WAIT_LONGER, on_name
+from jepsen_lite.checkers.exclusive import MAY_BE_WHY, SUPPLY_WORK, WAIT_LONGER, on_name
 from jepsen_lite.checkers.exclusive_monitor import HARNESS, Monitor
 from jepsen_lite.clusters import ports, starting
 from jepsen_lite.clusters.cluster import Ability, Cluster
@@ -322,8 +322,9 @@ class AppRun(Run):
             return
         self._enter("healing")
         cluster.network.clear()
-        await self._heal(cluster)
-        if self.seen.found:  # Do not blame the program if the cluster itself has failed.
+        if failure := await self._heal(cluster):
+            self._note_no_recovery(failure, reports)
+        if failure or self.seen.found:  # Do not blame the program if the cluster itself has failed.
             return
         await reports.sleep(self.settings.rests_s)
         monitor, healed_ns = reports.monitor, reports.mark(HARNESS, "healed")
@@ -351,6 +352,18 @@ class AppRun(Run):
                     " raise --app-timeout to three times the program's lease or period"
                 )
         reports.mark(HARNESS, "stop")
+
+    def _note_no_recovery(self, failure: str, reports: Reports) -> None:
+        """Record that the cluster has not recovered. The servers' own stalls are not measured, so
+        any stall in the run makes the verdict unknown instead of invalid."""
+        reports.read()
+        stalled_s, stall = reports.monitor.longest_stall()
+        if stalled_s:
+            reports.problem(
+                f"{stall}, {MAY_BE_WHY} {failure}; repeat the run on a less busy machine"
+            )
+        else:
+            self.seen.add("no-recovery", failure)
 
     async def _may_blame(self, cluster: Cluster, reports: Reports, term: int) -> bool:
         """Whether the program is to blame that no copy has led. If not, record the other cause."""
