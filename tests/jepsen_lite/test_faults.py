@@ -11,10 +11,12 @@ from typing import Any, ClassVar
 import pytest
 
 from jepsen_lite import history_file
+from jepsen_lite.clusters import starting
 from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
 from jepsen_lite.clusters.network_state import CLEAR, CLIENTS, Conditions
 from jepsen_lite.faults.catalogue import FAULTS, UnknownFaultError, kind_of, make
 from jepsen_lite.faults.clocks import ClockFreeze
+from jepsen_lite.faults.disks import PowerLoss
 from jepsen_lite.faults.fault import Fault, NoEffectError
 from jepsen_lite.faults.schedule import Rhythm, Schedule
 from jepsen_lite.faults.targets import choose
@@ -27,6 +29,7 @@ from jepsen_lite.scenarios import (
     SCENARIOS,
     SMALL,
 )
+from jepsen_lite.settings import Settings
 from jepsen_lite.workloads import WORKLOADS
 from tests.jepsen_lite.fake_cluster import FakeCluster, FakeNode
 
@@ -58,6 +61,17 @@ def test_a_fault_that_the_cluster_does_not_support_is_refused() -> None:
     """An unsupported fault must not be skipped silently."""
     with pytest.raises(UnknownFaultError, match="does not support starting, killing"):
         make("kill", FakeCluster(), random.Random(0))
+
+
+def test_the_refusal_of_a_disk_fault_names_the_missing_compiler(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    cluster = starting.make(Settings("register", (), nodes=1), tmp_path, frozenset({Ability.DISK}))
+    try:
+        with pytest.raises(UnknownFaultError, match="install gcc"):
+            make(PowerLoss.name, cluster, random.Random(0))
+        assert make("kill", cluster, random.Random(0)).name == "kill"
+    finally:
+        asyncio.run(cluster.stop())
 
 
 @pytest.mark.parametrize("count", [3, 5])

@@ -139,6 +139,11 @@ class LocalCluster(CoordCluster):
         if with_http:
             self.http = tuple(map(self._serve_http, self.local_nodes))
 
+    def lack_of(self, needs: frozenset[Ability]) -> str:
+        if Ability.DISK in needs and not disk.can_build():
+            return "disk faults need Linux and gcc: apt-get install gcc"
+        return super().lack_of(needs)
+
     def make_node(self, number: int) -> LocalNode:
         peer, client = ((ports.HOST, next(self._ports)) for _ in range(2))
         return LocalNode(number, self.work_dir / f"n{number}", peer, client)
