@@ -26,6 +26,9 @@ from jepsen_lite import cli, history_file
 from jepsen_lite.app import threads
 from jepsen_lite.app.processes import is_alive
 from jepsen_lite.app.reports import Reports
+from jepsen_lite.checkers.exclusive_monitor import Monitor
+from jepsen_lite.clusters.cluster import ClusterError
+from jepsen_lite.clusters.coord import CoordCluster
 from tests.support.polling import wait_until
 from tests.support.zookeeper.server import QUICK_START, debian_jars
 
@@ -323,6 +326,44 @@ def test_several_names_without_app_work_get_a_warning_and_a_command(run, tmp_pat
 def test_a_consumer_must_work_again_after_a_partition(run, form, expected):
     options = "--app-work=item-*", "--app-timeout=15"
     output = run(f"python consumer.py {form}", "app-partition", *options, session_s=3)
+    assert re.match(expected, output), output
+
+
+def test_a_consumer_that_acknowledges_before_it_works_is_not_valid(run):
+    edit("consumer.py", "        await job.ack()\n", "")
+    edit("consumer.py", "as job:\n", "as job:\n        await job.ack()\n")
+    edit("consumer.py", "job.wait_lost(timeout_s=8)", "asyncio.sleep(8)")
+    options = "--app-work=item-*", "--app-timeout=15"
+    output = run("python consumer.py correct", "app-kill", *options, session_s=3)
+    assert re.match('UNKNOWN: .*the work on "item-100-now-.* not begin again', output), output
+
+
+@pytest.mark.parametrize(
+    ("has_stalled", "expected"),
+    [
+        (False, "(?s)INVALID: .*the cluster is not healthy"),
+        (True, "UNKNOWN: .*the machine stalled .* may be why .* the cluster is not healthy"),
+    ],
+)
+def test_a_cluster_that_does_not_recover_is_invalid_unless_the_machine_stalled(
+    tmp_path, monkeypatch, capsys, has_stalled, expected
+):
+    wait_healthy = CoordCluster.wait_healthy
+
+    async def fail_after_start(cluster, within_s):
+        if not cluster.is_starting:
+            raise ClusterError("not healthy")
+        await wait_healthy(cluster, within_s)
+
+    monkeypatch.setattr(CoordCluster, "wait_healthy", fail_after_start)
+    stall = (2.0 * has_stalled, "the machine stalled copy 1")
+    monkeypatch.setattr(Monitor, "longest_stall", lambda *_: stall)
+    program = shlex.join(
+        [sys.executable, str(Path(__file__).with_name("services") / "consumer.py")]
+    )
+    options = [f"--out={tmp_path}", "--app-work=item-*", "--faults=app-standby", *QUICK]
+    cli.main(["run", "--app", f"{program} correct", *options])
+    output = capsys.readouterr().out
     assert re.match(expected, output), output
 
 

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from jepsen_lite import client_factory
-from jepsen_lite.app import aiming, faults, sessions
+from jepsen_lite.app import aiming, faults, lost_jobs, sessions
 from jepsen_lite.app.copies import Copy
 from jepsen_lite.app.reports import POLL_S, Reports
 from jepsen_lite.app.turns import Turns, is_repeated_after
@@ -340,6 +340,8 @@ class AppRun(Run):
             await reports.wait_resumed(timeout_s)
             if not self._has_missed_takeover:
                 await self._turns.give(term)
+            if not monitor.idle:  # This comes last, because the turns kill workers too.
+                await lost_jobs.wait_begun_again(reports, timeout_s, self._long_lease())
         elif not await self._may_blame(cluster, reports, term):
             return
         elif not all(map(monitor.is_in_pattern, monitor.silent(healed_ns))):

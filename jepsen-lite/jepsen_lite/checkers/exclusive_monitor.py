@@ -66,6 +66,9 @@ class Work:
     """When a fault first affected this work, or its copy was removed."""
     is_finished: bool = False
     """Whether the copy reported ``end`` and had no fault during this work."""
+    is_abandoned: bool = False
+    """Whether the process died before it reported a write or ``end``."""
+    has_reported_write: bool = False
     attempt: Op | None = None
     """The write that has no outcome yet."""
     has_written: bool = False
@@ -336,7 +339,7 @@ class Monitor:
                 if not self._check_overlap(work, later, op) and later.end_ns == FOREVER:
                     work.successors.append(later)
         if op.f in {"attempt", "effect", "refused", "failed"}:
-            work.has_written = op.f == "effect"
+            work.has_reported_write, work.has_written = True, op.f == "effect"
         if op.f == "attempt":
             work.attempt = op
         elif op.f == "effect":
@@ -355,6 +358,7 @@ class Monitor:
         key = op.process, work.begin.key
         work.end_ns, work.attempt = op.complete_ns, None
         work.is_finished = op.f == "end" and not work.fault
+        work.is_abandoned = op.f == "exit" and not work.has_reported_write
         self._ended[key] = self.active.pop(key)
 
     def _check_outside(self, op: Op) -> None:

@@ -1,0 +1,67 @@
+"""Checks that the jobs of a ``WorkQueue`` begin again after their worker was killed.
+
+A job is recognized by its id in the name of some work. Nothing is assumed about other names, whose
+work may be meant to die with its copy. The reports cannot tell a lost job from one that is still
+queued or has become a dead letter, so a missing job makes the verdict unknown and never invalid.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from coord.model.work_queues import ITEM
+from jepsen_lite.app.reports import Reports
+from jepsen_lite.checkers.exclusive import MAY_BE_WHY
+from jepsen_lite.checkers.exclusive_monitor import Monitor, Work
+from jepsen_lite.recorder import now_ns
+from jepsen_lite.wording import some
+
+_JOB_ID: Final = re.compile(rf"{ITEM.pattern}-\d+")
+"""An item's name, followed by the revision at which it was created."""
+_ADVICE: Final = (
+    "check that a job is acknowledged only after its work is done (a handler acknowledges it by"
+    " returning), and that max_attempts has not made it a dead letter. If it only takes longer to"
+    " be delivered again, raise --app-timeout"
+)
+
+
+def _abandoned(monitor: Monitor) -> dict[str, Work]:
+    """The latest work on each job, by the job's id, if that work was abandoned."""
+    latest = {
+        found[0]: work for work in monitor.works for found in _JOB_ID.finditer(str(work.begin.key))
+    }
+    return {job: work for job, work in latest.items() if work.is_abandoned}
+
+
+async def wait_begun_again(reports: Reports, within_s: float, other_cause: str = "") -> None:
+    """Wait for the jobs that have been abandoned so far, and record a problem that names those
+    that do not begin again. ``other_cause`` replaces the advice, if the caller knows of one.
+
+    Each job that begins renews the time limit, because a worker may do one job at a time.
+    """
+    monitor = reports.monitor
+    reports.read()
+    awaited, seen = _abandoned(monitor), len(monitor.works)
+
+    def has_any_begun() -> bool:
+        nonlocal seen
+        before = len(awaited)
+        for work in monitor.works[seen:]:
+            for found in _JOB_ID.finditer(str(work.begin.key)):
+                awaited.pop(found[0], None)
+        seen = len(monitor.works)
+        return len(awaited) < before
+
+    while awaited and not reports.is_decided:
+        since_ns = now_ns()
+        if not await reports.wait_until(has_any_begun, within_s):
+            stalled_s, stall = monitor.longest_stall(None, since_ns)
+            cause = f"{stall}, {MAY_BE_WHY} " if stalled_s > within_s / 3 else ""
+            names = some([*dict.fromkeys(work.begin.key for work in awaited.values())])
+            reports.problem(
+                f"{cause}the work on {names} was killed before it reported a write or its end, and"
+                f" did not begin again within {within_s:g} s after the faults;"
+                f" {other_cause or _ADVICE}"
+            )
+            return
