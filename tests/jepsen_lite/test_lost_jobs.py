@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.model.work_queues import id_of
+from jepsen_lite.app import faults
 from jepsen_lite.app.lost_jobs import wait_begun_again
 
 A = id_of("100-now-0000000001", SimpleNamespace(czxid=7))
@@ -56,6 +57,14 @@ def test_killed_jobs_that_do_not_begin_again_are_named(reports, events, lost):
 )
 def test_other_work_is_not_taken_for_a_lost_job(reports, events):
     assert reasons_after(reports, events) == []
+
+
+def test_a_kill_aims_at_jobs_because_the_leader_may_have_none(reports):
+    reports.monitor.named = ["lead", "item-*", "shard-*"]
+    names = "lead", f"item-{A}", f"item-{B}", "shard-1", "shard-2"
+    report(reports, ", ".join(f"a begin {name}" for name in names))
+    assert faults.aims("app-kill", reports.monitor) == ["lead", "item-*"]
+    assert faults.aims(faults.STANDBY, reports.monitor) == ["lead"]
 
 
 def test_each_job_that_begins_again_renews_the_time_limit(reports, monkeypatch):

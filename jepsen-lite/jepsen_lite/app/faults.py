@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from jepsen_lite.app import aiming, sessions
+from jepsen_lite.app import aiming, lost_jobs, sessions
 from jepsen_lite.app.copies import Copy
 from jepsen_lite.app.reports import Reports
 from jepsen_lite.app.shutdown import KILL_AFTER_S
@@ -87,13 +87,17 @@ def is_healed(text: str) -> bool:
 def aims(text: str, monitor: Monitor) -> list[str | None]:
     """The values of --app-work at which to aim a fault, one after another.
 
-    Each kind of work has its own code for a lost session, a stale write and a shutdown. Only
-    leaders are killed, because each turn shows that all the work is taken over from killed copies.
+    Each kind of work has its own code for a lost session, a stale write and a shutdown. A kill aims
+    at leaders, because each turn shows that all the work is taken over from killed copies. It also
+    aims at queue jobs, because only a kill during a job shows whether that job is lost.
     """
     if text == SERVERS:
         return monitor.leaderships()[:1]
-    is_for_all = text.partition(":")[0] not in {STANDBY, "app-kill"}
-    return monitor.targets() if is_for_all else monitor.leaderships()
+    name, leaderships = text.partition(":")[0], monitor.leaderships()
+    if name == "app-kill":
+        targets = monitor.targets()
+        return [it for it in targets if it in leaderships or lost_jobs.has_jobs(monitor, it)]
+    return leaderships if name == STANDBY else monitor.targets()
 
 
 def is_aimed(text: str, reports: Reports) -> bool:

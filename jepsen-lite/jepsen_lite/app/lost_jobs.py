@@ -26,6 +26,11 @@ _ADVICE: Final = (
 )
 
 
+def has_jobs(monitor: Monitor, wanted: str | None) -> bool:
+    """Whether any work under a value of --app-work has been a job."""
+    return any(_JOB_ID.search(str(it)) and monitor.matches(wanted, it) for it in monitor.names)
+
+
 def _abandoned(monitor: Monitor) -> dict[str, Work]:
     """The latest work on each job, by the job's id, if that work was abandoned."""
     latest = {
