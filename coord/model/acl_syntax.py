@@ -24,7 +24,7 @@ PERMISSIONS: Final = {
 def parse_typed(text: str) -> Acl:
     """Parse one entry that a user has typed. A list, as zkCli writes it, is refused: ``parse``
     could take it for one name, which would match nobody."""
-    if _LIST.search(text):
+    if _LIST.search(text) or re.match("sasl:.*:[cdrwa]+,", text):
         raise BadArgumentsError(f"{text!r} has several entries: give each entry separately")
     return parse(text)
 

@@ -210,11 +210,11 @@ class Sources:
 
     @property
     def absent(self) -> list[str]:
-        """The paths for which get() found no znode in the last rendering. An empty listing counts
-        as one absent child, because a loop over it may read the children that come later."""
-        empty = (key[1] for key in self._used if key[0] == "children" and not self._value(key))
+        """The paths for which get() found no znode in the last rendering. A listing counts as one
+        absent child, because the template may read the children that come later."""
+        listed = (path for kind, path in self._used if kind == "children")
         missing = (path for path, node in self._nodes.items() if node is None)
-        return [*missing, *(join(path, "child") for path in empty)]
+        return [*missing, *(join(path, "child") for path in listed)]
 
     async def _keep(self, used: set[Key]) -> None:
         """Drop the watches and state that ``used`` does not need."""

@@ -130,8 +130,8 @@ def render_command(template: str, dest: str, variables: tuple[str, ...], **optio
     rereads the template and renders DEST again.
 
     A new DEST gets the mode 644, or 600 if get() has read a znode that world:anyone may not read.
-    An absent znode counts like its nearest existing ancestor, and so do the future children of an
-    empty listing. If --owner names a group, 600 becomes 640.
+    An absent znode counts like its nearest existing ancestor, and so do the future children of a
+    listed znode. If --owner names a group, 600 becomes 640.
 
     \b
     Functions in templates:
