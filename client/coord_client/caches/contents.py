@@ -66,6 +66,22 @@ def merge(pending: dict[str, CacheChange], change: CacheChange) -> None:
         pending[change.path] = CacheChange(change.path, old, change.new)
 
 
+def _node(path: str, record: bytes | None) -> CachedNode | None:
+    if record is None:
+        return None
+    stat = Stat.unpack(record)
+    return CachedNode(
+        path,
+        record[STAT_BYTES:],
+        stat.version,
+        stat.czxid,
+        stat.mzxid,
+        stat.ctime_ms,
+        stat.mtime_ms,
+        stat.ephemeral_owner,
+    )
+
+
 class Contents:
     """A subtree. To save memory, a znode is stored as one record: its packed Stat plus its data."""
 
@@ -80,20 +96,7 @@ class Contents:
 
     def get(self, path: str) -> CachedNode | None:
         """The znode at ``path``, or None."""
-        record = self._record(path)
-        if record is None:
-            return None
-        stat = Stat.unpack(record)
-        return CachedNode(
-            path,
-            record[STAT_BYTES:],
-            stat.version,
-            stat.czxid,
-            stat.mzxid,
-            stat.ctime_ms,
-            stat.mtime_ms,
-            stat.ephemeral_owner,
-        )
+        return _node(path, self._record(path))
 
     def __contains__(self, path: str) -> bool:
         return self._record(path) is not None
@@ -158,9 +161,10 @@ class Contents:
         """The differences from ``before``, in no particular order."""
         for parent in self._by_parent.keys() | before._by_parent.keys():
             old, new = before._by_parent.get(parent, {}), self._by_parent.get(parent, {})
-            for name in {name for name, _ in old.items() ^ new.items()}:
+            # Keep a new folder's names in the listing's order, which makes sorting them cheap.
+            for name in {name for name, _ in old.items() ^ new.items()} if old else new:
                 path = join(parent, name)
-                change = CacheChange(path, before.get(path), self.get(path))
+                change = CacheChange(path, _node(path, old.get(name)), _node(path, new.get(name)))
                 if change.old != change.new:
                     yield change
 
