@@ -356,3 +356,12 @@ async def test_a_group_view_keeps_its_members_through_a_recursive_lockout(cluste
                 cluster.set_readable(path, readable=True)
                 await asyncio.sleep(1)
             assert (view.is_stale, view.error, seen) == (False, None, [["stays"]])
+
+
+@in_virtual_time
+async def test_a_default_still_stands_in_for_an_empty_znode_during_a_lockout(cluster):
+    cluster.create("/c", b"")
+    async with client_of(cluster) as client, LiveConfig(client, "/c", default=7) as config:
+        cluster.set_readable("/c", readable=False)
+        await until(lambda: isinstance(config.error, NoAuthError))
+        assert (config.is_stale, config.require()) == (True, 7)

@@ -113,8 +113,9 @@ class _ConfigCache(NodeCache):
         self._on_failure = report
 
     @property
-    def load_error(self) -> CoordError | None:
-        return self._error
+    def may_miss_creation(self) -> bool:
+        """Whether the znode is not cached, and the cache cannot load to see if it exists by now."""
+        return self._error is not None and self.path not in self._contents
 
     @property
     def is_open(self) -> bool:
@@ -310,7 +311,7 @@ class LiveConfig(Generic[T]):
     def _is_absent(self) -> bool:
         # A refused login does not count: as in an outage, the znode was last known to be absent.
         self._before_read()
-        return isinstance(self._cache.load_error or self._error, NoNodeError)
+        return not self._cache.may_miss_creation and isinstance(self._error, NoNodeError)
 
     def require(self) -> T:
         """Return ``value`` if :attr:`is_loaded`. Otherwise raise NotLoadedError with the reason."""
