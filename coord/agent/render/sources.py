@@ -334,6 +334,7 @@ async def _wait_usable(client: Client, watch: Watch) -> None:
         except NoAuthError:
             if not watch.revision:
                 raise
+            return  # If the login is refused too, ``watch.error`` reports that instead.
         except OperationTimeoutError as error:
             with contextlib.suppress(OperationTimeoutError):
                 if client.state is ConnectionState.CONNECTED:
