@@ -79,6 +79,7 @@ def test_acl_entries_are_parsed_and_formatted(text: str, entry: Acl) -> None:
         ("sasl:bob:cdrwa,world:anyone:r", "give each entry separately"),
         ("world:anyone:r, auth::cdrwa", "give each entry separately"),
         ("x509:CN=web,O=x:cdrwa x509:CN=ops:r", "give each entry separately"),
+        ("sasl:bob:rw,alice:r", "give each entry separately"),
         ("sasl:bob:cdrwa,wrold:anyone:r", "give each entry separately"),
         ("sasl:bob,sasl:ann:r", "give each entry separately"),
     ],
