@@ -134,7 +134,7 @@ async def take_survey(
         znode = Znode(known.setdefault(found, found), stat)
         if path == root:
             survey.top_acl = found
-            only_adds = any(gained(it, found) and not gained(found, it) for it in stored)
+            only_adds = bool(_granted(found, stored)) and not _lost(found, stored)
         if found in stored:
             survey.unchanged += 1
         elif stat.ephemeral_owner:

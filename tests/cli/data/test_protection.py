@@ -481,6 +481,15 @@ def test_adding_a_colleague_keeps_other_users_and_any_other_change_names_them(wo
     assert acls(world) == {ANNS}
 
 
+def test_the_present_acl_of_the_top_protects_the_descendants_however_it_is_spelled(world):
+    world.client.create("/app", acl=ANNS)
+    world.client.create("/app/key", acl=OPEN)
+
+    world.run("acl", "set", "-r", "-y", "/app", "auth::cdrwa", f"digest:{ANNS[0].id}:cdrwa", **ANN)
+
+    assert acls(world) == {ANNS}
+
+
 @pytest.mark.parametrize("words", [("/app", "-r", "--only-missing"), ("/app/key",)])
 def test_a_znode_that_was_deleted_before_its_folder_was_protected_returns_protected(world, words):
     good = world.make(app_key=b"1")
