@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from coord.model import requests as rq
-from coord.model.acl import ALL, CREATE, DELETE, PERSONAL, ROLE, Acl, Identity
+from coord.model.acl import ALL, CREATE, DELETE, PERSONAL, ROLE, WRITE, Acl, Identity
 from coord.model.errors import CompactedError, NoAuthError, NoNodeError
 from coord.model.exposure import gained
 from coord.model.lockout import identities_of, lacks
@@ -295,9 +295,9 @@ async def _overrides_acls(ask: Ask, past: Past, path: str) -> bool:
 async def _correct_granted(
     ask: Ask, past: Past, run: Callable[[Steps[Any]], Awaitable[Any]]
 ) -> None:
-    """Take CREATE and DELETE out of ``granted`` where a new parent's ACL denies them. A file does
-    not record the caller's permissions, and those on the source of a copy belong to that path."""
-    for path, denied in await run(_denying_parents(past)):
+    """Take the permissions that a target ACL denies out of ``granted``. A file does not record the
+    caller's permissions, and those on the source of a copy belong to that path."""
+    for path, denied in await run(_denying_parents(past)) + await run(_denying_changes(past)):
         znode = past.znodes[path]
         if znode.then and not await _overrides_acls(ask, past, path):
             then = znode.then._replace(granted=znode.then.granted & ~denied)
@@ -320,6 +320,22 @@ def _denying_parents(past: Past) -> Steps[list[tuple[str, int]]]:
             acls = [it for it in (then.acl, past.last_acls.get(path)) if it]
             if denied := {bit for it in acls for bit in (CREATE, DELETE) if lacks(who, it, bit)}:
                 found.append((path, sum(denied)))
+    return found
+
+
+def _denying_changes(past: Past) -> Steps[list[tuple[str, int]]]:
+    """Return the existing znodes whose ACL changes, with the permissions that the new one denies.
+    The writes that need them must precede that ACL."""
+    who, found = past.identities, []
+    for path, (then, now, acl_changed, *_) in past.znodes.items():
+        yield
+        if who is None or not (then and now and acl_changed):
+            continue
+        denied = sum(it for it in (WRITE, CREATE, DELETE) if lacks(who, then.acl, it))
+        if not now.granted & WRITE and gained(then.acl, now.acl):
+            denied &= ~WRITE  # The value is written under an interim ACL, which allows that.
+        if denied & then.granted:
+            found.append((path, denied))
     return found
 
 

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from coord.model import requests as rq
-from coord.model.acl import ADMIN, ALL, OPEN, READ, Acl
+from coord.model.acl import ADMIN, ALL, DELETE, OPEN, READ, Acl
 from coord.node.gateway.auth.identity import digest_of
 from coord.server.http.api import export, export_file, revert
 from coord.server.http.context.calls import BODY_BYTES_MAX
@@ -141,6 +141,18 @@ async def test_a_preview_refuses_children_that_the_files_acl_forbids(
     else:
         refused = await send(api, "/app", file, "dry_run", login)
         assert (refused.status, "cannot create /app/a/b" in refused.json["detail"]) == (403, True)
+
+
+@pytest.mark.parametrize("znodes", [{"a/b": {}}, {}], ids=["child", "value"])
+async def test_a_file_that_makes_a_znode_read_only_writes_its_contents_first(api, znodes):
+    before = (Acl(ALL & ~DELETE, "world", "anyone"),)
+    write(api, create("/app"), rq.Create("/app/a", b"old", before, 0, 0))
+
+    await load(api, "/app", file_of(a={"acl": ["world:anyone:r"], "value": "new"}, **znodes))
+
+    found = tree(api, "/app")
+    assert found["/a"] == (b"new", (Acl(READ, "world", "anyone"),))
+    assert set(found) == {"", "/a", *(f"/{it}" for it in znodes)}
 
 
 async def test_a_load_needs_the_permission_to_write(api):
