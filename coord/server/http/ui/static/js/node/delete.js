@@ -96,8 +96,10 @@ class DeleteDialog {
   }
 
   async submit() {
-    if (!this.confirm.hidden && this.typed.value !== this.deletion.path)
-      throw new Error("The path does not match.");
+    if (!this.confirm.hidden && this.typed.value !== this.deletion.path) {
+      const hint = / (\/|$)|\/ /.test(this.deletion.path) ? " Type a space for U+0020." : "";
+      throw new Error(`The path does not match.${hint}`);
+    }
     try {
       await this.deletion.run();
     } catch (error) {
