@@ -211,10 +211,15 @@ async def test_exports_and_loads_get_429_while_slow_uploads_occupy_all_slots(api
         await resumed.wait()
         yield file_of()
 
-    slow = [
-        asyncio.create_task(api.ask("PUT", "/v1/revert/app?dry_run", data=slowly()))
-        for _ in range(EXPORTS_MAX)
-    ]
+    async def upload():
+        """An upload is refused too if it meets one of the test's exports, so it tries again."""
+        while (
+            answer := await api.ask("PUT", "/v1/revert/app?dry_run", data=slowly())
+        ).status == 429:
+            pass
+        return answer
+
+    slow = [asyncio.create_task(upload()) for _ in range(EXPORTS_MAX)]
     async with asyncio.timeout(20):
         while (refused := await api.ask("GET", "/v1/export/")).status == 200:
             pass
