@@ -36,6 +36,7 @@ def reasons_after(reports, events, *more):
         (f"a begin {A}, a working {A}, a terminate, a exit {A}", f'"{A}"'),
         (f"a begin {A}, a kill, a exit, b begin {A}, b kill, b exit", f'"{A}"'),
         (f"a begin {A}, a kill, a exit, b begin {A}0", f'"{A}"'),
+        (f"a begin {A}, a begin get-{A}, a end get-{A}, a kill, a exit", f'"{A}"'),
     ],
 )
 def test_killed_jobs_that_do_not_begin_again_are_named(reports, events, lost):
@@ -51,6 +52,7 @@ def test_killed_jobs_that_do_not_begin_again_are_named(reports, events, lost):
         f"a begin {A}-try1, a kill, a exit, b begin {A}-try2",
         *(f"a begin {A}, a {it} {A}, a kill, a exit" for it in ("attempt", "effect", "end")),
         f"a begin {A}, a attempt {A}, a failed {A}, a kill, a exit",
+        f"a begin {A}, a begin put-{A}, a effect put-{A}, a kill, a exit",
         f"a begin {A}",
         "a begin item-17, a begin 100-now-1, a begin 2027-01-09-1, a kill, a exit",
     ],

@@ -32,11 +32,23 @@ def has_jobs(monitor: Monitor, wanted: str | None) -> bool:
 
 
 def _abandoned(monitor: Monitor) -> dict[str, Work]:
-    """The latest work on each job, by the job's id, if that work was abandoned."""
-    latest = {
-        found[0]: work for work in monitor.works for found in _JOB_ID.finditer(str(work.begin.key))
-    }
-    return {job: work for job, work in latest.items() if work.is_abandoned}
+    """The abandoned work on each job that has not begun again, by the job's id."""
+    abandoned: dict[str, Work] = {}
+    for work in monitor.works:
+        for found in _JOB_ID.finditer(str(work.begin.key)):
+            earlier = abandoned.get(found[0])
+            if earlier and _is_step_of(work, earlier) and not work.has_reported_write:
+                continue
+            if work.is_abandoned:
+                abandoned[found[0]] = work
+            else:
+                abandoned.pop(found[0], None)
+    return abandoned
+
+
+def _is_step_of(work: Work, earlier: Work) -> bool:
+    """Whether ``work`` began in the same copy while ``earlier`` was still going on."""
+    return work.begin.process == earlier.begin.process and work.begin.complete_ns < earlier.end_ns
 
 
 async def wait_begun_again(reports: Reports, within_s: float, other_cause: str = "") -> None:
