@@ -55,6 +55,7 @@ def test_killed_jobs_that_do_not_begin_again_are_named(reports, events, lost):
         f"a begin {A}, a begin put-{A}, a effect put-{A}, a kill, a exit",
         f"a begin {A}",
         "a begin item-17, a begin 100-now-1, a begin 2027-01-09-1, a kill, a exit",
+        "a begin prices-2027-now-1-2, a kill, a exit",
     ],
 )
 def test_other_work_is_not_taken_for_a_lost_job(reports, events):

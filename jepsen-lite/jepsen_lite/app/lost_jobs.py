@@ -17,8 +17,9 @@ from jepsen_lite.checkers.exclusive_monitor import Monitor, Work
 from jepsen_lite.recorder import now_ns
 from jepsen_lite.wording import some
 
-_JOB_ID: Final = re.compile(rf"{ITEM.pattern}-\d+")
-"""An item's name, followed by the revision at which it was created."""
+_JOB_ID: Final = re.compile(rf"{ITEM.pattern}(?<=\d{{10}})-\d+")
+"""An item's name, which ends in a sequence number of at least ten digits, followed by the revision
+at which it was created."""
 _ADVICE: Final = (
     "check that a job is acknowledged only after its work is done (a handler acknowledges it by"
     " returning), and that max_attempts has not made it a dead letter. If it only takes longer to"
