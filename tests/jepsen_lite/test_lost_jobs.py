@@ -82,6 +82,17 @@ def test_each_job_that_begins_again_renews_the_time_limit(reports, monkeypatch):
     assert returning == []
 
 
+def test_a_job_of_a_removed_copy_is_awaited_although_its_exit_is_noticed_late(reports):
+    async def wait():
+        asyncio.get_running_loop().call_soon(report, reports, "a exit")
+        await wait_begun_again(reports, 0.2)
+
+    report(reports, f"a begin {A}, a remove, a kill")
+    asyncio.run(wait())
+    (reason,) = reports.monitor.judgement.reasons
+    assert reason.startswith(f'the work on "{A}" was killed')
+
+
 def test_a_stall_and_a_long_session_are_named_as_causes(reports, monkeypatch):
     async def stall(_condition, _within_s):
         reports.mark_stall("b", 2)

@@ -60,6 +60,8 @@ async def wait_begun_again(reports: Reports, within_s: float, other_cause: str =
     """
     monitor = reports.monitor
     reports.read()
+    if any(map(monitor.of_copy, monitor.removed)):  # The last turn may have just killed a copy.
+        await reports.wait_until(lambda: not any(map(monitor.of_copy, monitor.removed)), within_s)
     awaited, seen = _abandoned(monitor), len(monitor.works)
 
     def has_any_begun() -> bool:
