@@ -1,7 +1,7 @@
 """SIGTERM stops a command that is a container's first process.
 
-The kernel drops a signal for which that process has no handler, so ``coord mirror pull`` used to
-run until it was killed.
+The kernel drops a signal for which that process has no handler, so every command must
+install one for SIGTERM.
 """
 
 from __future__ import annotations

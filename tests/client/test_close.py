@@ -161,9 +161,8 @@ OWN_BLOCKS = {
 
 @pytest.mark.parametrize("block", OWN_BLOCKS)
 def test_blocking_close_in_a_block_keeps_the_hold_until_the_block_ends(cluster, blocking, block):
-    """A SIGTERM handler runs on the thread that it interrupts. The next leader used to start while
-    that thread finished its step.
-    """
+    """A SIGTERM handler runs on the thread that it interrupts. The next leader must wait until that
+    thread has finished its step."""
     seen = []
 
     def work(hold):

@@ -80,7 +80,7 @@ async def test_an_absent_znode_returns_the_value_to_the_default(client, tmp_path
 
 @pytest.mark.parametrize(("decode", "data"), [("json", b'{"a": 1}'), ("toml", b"a = 1")])
 async def test_a_znode_overwritten_with_nothing_is_a_bad_value(client, tmp_path, decode, data):
-    """A failed `generate | coord set /c -` used to reset every process to its default."""
+    """A failed `generate | coord set /c -` must not reset every process to its default."""
     file = tmp_path / "saved"
     await client.put("/c", data)
     async with LiveConfig(client, "/c", decode, default={}, file=file) as running:
@@ -99,7 +99,7 @@ async def test_a_znode_overwritten_with_nothing_is_a_bad_value(client, tmp_path,
 
 
 async def test_the_file_of_an_absent_znode_is_renamed_and_no_copy_is_lost(client, tmp_path, caplog):
-    """A start with a mistyped path used to delete the file. Equal contents share one copy."""
+    """A start with a mistyped path must not delete the file. Equal contents share one copy."""
     file = tmp_path / "limits"
     for data in (b"1", None, b"2", b"1", b"3"):
         if data is not None:

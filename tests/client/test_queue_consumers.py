@@ -151,7 +151,7 @@ class IdleWorkers:
 @pytest.mark.parametrize(("count", "gap_s", "most"), [(20, 0.3, 6), (20, 0.01, 6), (200, 0.3, 10)])
 @fast_in_virtual_time
 async def test_idle_workers_cost_few_writes_and_little_delay(cluster, count, gap_s, most):
-    """Each job used to cost one failed claim for each waiting worker."""
+    """A job must not cost one failed claim for each waiting worker."""
     async with contextlib.AsyncExitStack() as stack:
         _, alone_ms = await (await IdleWorkers(cluster, stack, "/one").start(1)).measure(3)
         workers = await IdleWorkers(cluster, stack, "/many").start(count)

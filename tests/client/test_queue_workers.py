@@ -302,7 +302,7 @@ async def test_the_wait_for_an_ack_ends_after_a_stop_or_a_loss(cluster, caplog, 
 @pytest.mark.parametrize("how", ["cancel", "close"])
 @fast_in_virtual_time
 async def test_a_shutdown_at_any_moment_uses_no_attempt_and_loses_no_job(cluster, how, consumer):
-    """A stop during a claim or an ack made a dead letter, even of a job that had never started."""
+    """A stop during a claim or an ack must not make a dead letter."""
 
     async def handler(job):
         await asyncio.sleep(0)

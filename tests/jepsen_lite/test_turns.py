@@ -36,7 +36,7 @@ from tests.support.polling import HANG_AFTER_S
 def test_a_turn_comes_before_a_fault_that_could_hide_dropped_work(
     fault, target, is_due, is_repeated
 ):
-    """A service that had dropped its shards was valid if a later fault restarted that copy."""
+    """A fault that restarts a copy would hide that the copy has dropped its shards."""
     assert turns.is_due("returned", fault, target) is is_due
     assert turns.is_repeated_after(fault) is is_repeated
     assert not turns.is_due(None, fault, target)
@@ -63,7 +63,7 @@ RETURNED = "a begin x, a effect x, a disconnect, a end x, a reconnect, a begin x
 async def test_a_returned_leader_must_write_before_it_is_restarted(
     reports, fault, later, is_blamed
 ):
-    """With two copies, a leader that could not write in its second term was valid."""
+    """A leader that cannot write in its second term must be blamed, even with only two copies."""
     record(reports, f"{RETURNED}, {later}")
     await faults.wait_writes(fault, reports, 0)
     assert bool(reports.overdue) is is_blamed
@@ -76,7 +76,7 @@ def test_a_standby_that_could_not_write_again_is_not_restarted(reports, write, i
 
 
 async def test_a_slow_writer_gets_time_for_its_second_write_before_a_server_fault(reports):
-    """It was taken for a leader that writes once, and was valid if the fault ended its writes."""
+    """It must count as a regular writer, so that the run notices if the fault ends its writes."""
     record(reports, "a begin x, a effect x")
     asyncio.get_running_loop().call_soon(record, reports, "a effect x")
     await faults.wait_writes(SERVERS, reports, HANG_AFTER_S)

@@ -42,8 +42,12 @@ class Gaps:
         self.since = min(self.since, revision)
 
     def discard_read(self, found: Records, newer: Records) -> None:
-        """Forget the gaps that a repair has read after they became readable. An event in ``newer``
-        overrides what was read, and may precede a lockout, so its znode remains a gap."""
+        """Forget the gaps that a repair has filled.
+
+        A gap is filled if ``found`` has its znode with the ACL that made it readable, or a later
+        one. A znode with an event in ``newer`` remains a gap: the event replaces what was read, and
+        the client may have lost access and missed changes after it.
+        """
         for path in (self._acls.keys() & found.keys()) - newer.keys():
             if record := found[path]:
                 stat = Stat.unpack(record)

@@ -116,10 +116,12 @@ class Directory:
             self.is_prepared = True
 
     async def _create_child(self, name: str) -> None:
-        """Extend the inherited ACL for the participants, and for nobody else.
+        """Create a child, and add the shared permissions to its inherited ACL for participants
+        only.
 
-        The server extends it for everybody with CREATE, and a client that merely sends requests has
-        that too. The ACL is then spelled out, or left as it is if its password hashes are hidden.
+        A participant has both CREATE and DELETE. The server can add permissions only for everybody
+        with CREATE, which may include clients that merely send requests. In that case, the child
+        gets an explicit ACL, or the unchanged inherited one if password hashes are hidden.
         """
         if self._shared and self.acl is None:
             acl, _ = await self.client.get_acl(self.path, timeout_s=math.inf)

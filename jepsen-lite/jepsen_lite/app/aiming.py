@@ -57,8 +57,8 @@ class Held(NamedTuple):
 
 
 _Find = Callable[[list[Copy]], Held | None]
-"""Selects a copy while all are stopped. It is given those that have certainly not run since their
-latest report."""
+"""A function that chooses the copy to keep stopped, or returns None. It is called while all copies
+are stopped, with the list of those that have certainly not run since their latest report."""
 
 
 async def hold_at_write(copies: list[Copy], reports: Reports, within_s: float) -> Held | None:

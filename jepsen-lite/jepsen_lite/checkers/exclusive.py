@@ -91,8 +91,10 @@ def _blames_shutdown(reason: str) -> bool:
 
 
 def _aimed_at(ops: list[Op], named: Sequence[str]) -> list[str | None]:
-    """The values at which a run with ``named`` aimed its faults. If it has recorded none, they all
-    aimed at the first."""
+    """Return the values of ``--app-work`` at which the run aimed its faults.
+
+    If the history records no aim, all faults aimed at the first value in ``named``.
+    """
     return [*dict.fromkeys(str(op.key) for op in ops if op.f == "aim")] or [*named[:1]]
 
 

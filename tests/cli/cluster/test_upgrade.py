@@ -53,7 +53,7 @@ def test_a_server_that_waits_to_join_is_skipped(tmp_path):
 
 @pytest.mark.slow
 def test_commands_name_a_server_that_is_too_old_for_them(monkeypatch):
-    """They used to crash on the fields that its reports lack."""
+    """The commands must accept reports that lack the newer fields."""
     monkeypatch.setattr("coord.__version__", "0.9.0")
     with Cluster(1) as cluster:
         said = {

@@ -122,7 +122,7 @@ def heartbeats_continue(client):
 
 
 def work_ends_before_its_hold():
-    """The end of the client's block used to overlook a greenlet, and release its lock."""
+    """The end of the client's block must not release the lock of a working greenlet."""
     began, written = threading.Event(), []
 
     def work():

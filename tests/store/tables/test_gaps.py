@@ -98,7 +98,7 @@ def test_a_listing_skips_the_deleted_children(emptied, monkeypatch):
 
 
 def test_listings_do_not_slow_down_while_the_first_children_are_deleted(tmp_path, monkeypatch):
-    """Each listing of a queue used to read all the items that were deleted since the last flush."""
+    """A listing of a queue must not read all the items that were deleted since the last flush."""
     log = Log(make_lmdb(tmp_path / "env"))
     log.create("/d")
     log.multi(*(Create(f"/d/{it}", b"", OPEN, 0, 0) for it in NAMES[:201]))

@@ -421,7 +421,7 @@ def forced_elections(
 
 
 def brief_disk_hiccup(seed: int) -> None:
-    """The leader's disk is slow for 3 s. It used to hand over just as the disk recovered."""
+    """The leader's disk is slow for 3 s. The leader must not hand over as the disk recovers."""
     with _service(production_plan(seed)) as service:
         service.add_load(service.followers)
         service.pass_s(service.stream.uniform(1, 3))

@@ -110,7 +110,7 @@ async def test_ephemeral_znodes_and_other_subtrees_do_not_invalidate_a_preview(a
 
 
 async def test_a_conflict_in_the_write_names_the_znode_and_not_the_transaction(api, monkeypatch):
-    """The message used to have "operation 3 of 4 failed" and a comparison of mzxid."""
+    """The message must not name the operations and comparisons of the internal transaction."""
     good = made(api)
     write(api, put("/app/a", b"bad"), put("/app/b", b"bad"))
     _, body = await previewed(api, good)

@@ -56,7 +56,7 @@ def overwritten(client, path, old_acl, new_acl):
 
 
 def test_a_restored_value_keeps_a_user_who_was_added_since_if_ann_agrees(visit, app):
-    """Restore used to write the old ACL too, which locked bob out."""
+    """Restore must not write the old ACL, which would lock bob out."""
     old = overwritten(app, "/u-added", [APP, ANN], [APP, ANN, BOB])
     page, dialog = visit("/u-added?tab=history")
     button(page, f"Restore revision {old}").click()
@@ -130,7 +130,7 @@ def test_an_open_znode_returns_protected_if_its_folder_was_protected_since(visit
 
 
 def test_undo_of_a_load_gives_access_back_but_opens_no_later_value(visit, app, cluster):
-    """The file's ACL locks the application out. Undo used to keep that ACL."""
+    """The file's ACL locks the application out, so Undo must restore the former one."""
     app.create("/u-load", acl=[APP, ANN])
     for name in ("mode", "key"):
         app.create(f"/u-load/{name}", b"old", acl=[APP, ANN])
@@ -192,7 +192,7 @@ def test_a_delete_that_cannot_be_undone_says_so_first_and_offers_no_undo(visit, 
 
 
 def test_children_and_their_parent_return_by_undo_and_restore_together(visit, app):
-    """That used to leave the znode coord-revert-counter behind, which broke later restores."""
+    """No znode coord-revert-counter may remain."""
     for name in "ab":
         app.create(f"/u-family/parent/{name}", name.encode(), make_parents=True)
     page, dialog = visit("/u-family")
