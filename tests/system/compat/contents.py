@@ -17,7 +17,7 @@ READER = "state reader"
 PRIVATE = (Acl(ALL, "digest", digest_id("owner", "secret")), Acl(READ, "ip", "192.0.2.0/24"))
 LOAD = "/load"
 """Changes all the time during a rolling upgrade, so it is not compared."""
-PROGRAMS = tuple(f"/program_0_{minor}" for minor in (2, 3, 5, 6, 8, 10, 11, 12, 13))
+PROGRAMS = ("/program_0_13", "/program_0_13_tour")
 """The cluster deletes their unused lock paths at any time. They check their own state."""
 
 

@@ -15,7 +15,6 @@ from coord_client import Lock, connect, errors
 from tests.support.cluster.commands import coord_output
 from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
 from tests.support.cluster.releases import COMPAT, CURRENT, LAST_RELEASE
-from tests.support.sampling import sampled
 from tests.system.compat import contents, contents_level_2, contents_level_3, contents_level_7
 from tests.system.compat.compare import assert_compatible
 
@@ -24,7 +23,7 @@ LONG_NAME = "/" + "n" * 1_000
 LONG_SESSIONS = {"COORD_SESSIONS_TIMEOUT_MS_MAX": "400000"}
 """Some sessions have no client between the steps, and must last as long as the test."""
 PROGRAMS = sorted(file.stem for file in COMPAT.glob("program*.py"))
-"""They were written against various releases, and all follow the manual of the last one."""
+"""They follow the manual of the last release."""
 
 
 @contextlib.asynccontextmanager
@@ -76,12 +75,12 @@ async def test_program_runs_on_the_current_code(name, tmp_path):
     await _run_program(name, CURRENT, CURRENT, tmp_path)
 
 
-@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_12", "program_0_13"]))
+@pytest.mark.parametrize("name", PROGRAMS)
 async def test_program_runs_if_the_server_is_upgraded_first(released_source, name, tmp_path):
     await _run_program(name, released_source, CURRENT, tmp_path)
 
 
-@pytest.mark.parametrize("name", sampled(PROGRAMS, ["program", "program_0_13"]))
+@pytest.mark.parametrize("name", PROGRAMS)
 async def test_program_runs_if_the_client_is_upgraded_first(released_source, name, tmp_path):
     await _run_program(name, CURRENT, released_source, tmp_path)
 
@@ -121,7 +120,7 @@ async def test_rolling_upgrade_and_the_way_back_keep_sessions_and_locks(released
         hosts = ",".join(each.client for each in servers)
         async with (
             _running_program("program_0_13", released_source, hosts),
-            _running_program("program_0_12", CURRENT, hosts),
+            _running_program("program_0_13_tour", CURRENT, hosts),
             _load(hosts, (released_source, CURRENT)) as pause,
         ):
             for number, (server, end, version, leader, entry) in enumerate(steps):

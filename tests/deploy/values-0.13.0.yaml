@@ -1,4 +1,4 @@
-# The chart's default values in release 0.12.0.
+# The chart's default values in release 0.13.0.
 fullnameOverride: ""
 commonLabels: {}
 commonAnnotations: {}
