@@ -25,9 +25,6 @@ class Omissions:
     unreadable: set[str] = field(default_factory=set)
     """The znodes that the client may not read, apart from excluded ones. The snapshot can have such
     a znode, if it was readable before."""
-    needs_reload: bool = False
-    """Whether the cache lacks a znode that has become readable. A server of version 0.12 does
-    not report that."""
     deleted: set[str] = field(default_factory=set)
     """The snapshot's znodes that their parents no longer list."""
     leaves: set[str] = field(default_factory=set)
@@ -48,11 +45,7 @@ async def find_omissions(
         found.deleted.update(join(path, it) for it in set(snapshot.children(path)) - set(names))
         found.missing.update(it for name in names if (it := join(path, name)) not in snapshot)
 
-    async def explain(path: str) -> None:
-        node = await client.get(path)
-        found.needs_reload |= node.stat.czxid <= snapshot.revision
-
-    async def read_all(read: Callable[[str], Awaitable[None]], paths: Iterable[str]) -> None:
+    async def read_all(read: Callable[[str], Awaitable[object]], paths: Iterable[str]) -> None:
         wanted = [it for it in paths if not is_excluded(it)]
         for at in range(0, len(wanted), _AT_ONCE):
             batch = wanted[at : at + _AT_ONCE]
@@ -62,9 +55,9 @@ async def find_omissions(
                     found.unreadable.add(path)
                 elif isinstance(error, NoNodeError):
                     found.missing.discard(path)
-                elif error is not None:
+                elif isinstance(error, BaseException):
                     raise error
 
     await read_all(compare, paths)
-    await read_all(explain, found.missing)
+    await read_all(client.get, found.missing)
     return found

@@ -142,7 +142,7 @@ class Pull(Transfer):
         is_refused = isinstance(self._cache.error, NoAuthError)
         if self._omissions is None or not self._cache.is_stale or is_refused:
             self._omissions = await self._find_omissions(snapshot, files)
-        if self._omissions.needs_reload or self._has_missed_deletion(snapshot, self._omissions):
+        if self._has_missed_deletion(snapshot, self._omissions):
             self._omissions, self._is_reloading = None, True
             await self._cache.close()
             await self._cache.start(wait=False)
@@ -216,8 +216,7 @@ class Pull(Transfer):
         return str(self._directory.root / step.name[1:])
 
     async def wait_changed(self) -> None:
-        """Poll while a znode is unreadable, because no event reports its deletion, and a server of
-        version 0.12 does not report that it has become readable."""
+        """Poll while a znode is unreadable, because no event reports its deletion."""
         is_polling = self._omissions is not None and bool(self._omissions.unreadable)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(UNREADABLE_POLL_S if is_polling else None):
