@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE, Acl, without_hash
 from coord.model.exposure import for_everyone
+from coord.model.text import listed as joined
 from coord.model.text import shown_path
 
 Kind = Literal[
@@ -137,15 +138,11 @@ def describe(exposure: Exposure, name: Callable[[str], str] = str) -> str:
 
 def listed(paths: Iterable[str], count: int) -> str:
     words = [shown_path(path) for path, _ in zip(paths, range(PATHS_MAX), strict=False)]
-    return _joined(words + [f"{count - len(words):,} more"] * (count > len(words)))
+    return joined(words + [f"{count - len(words):,} more"] * (count > len(words)))
 
 
 def rights_of(entry: Acl) -> str:
     permissions, scheme, name = entry
     name = name.partition(":")[0] if scheme == "digest" else name
     who = "anyone" if for_everyone([entry]) else f"{scheme}:{name[:_ID_CHARACTERS_MAX]}"
-    return f"{who} can {_joined([verb for bit, verb in _VERBS.items() if permissions & bit])}"
-
-
-def _joined(words: list[str]) -> str:
-    return " and ".join(filter(None, [", ".join(words[:-1]), *words[-1:]]))
+    return f"{who} can {joined([verb for bit, verb in _VERBS.items() if permissions & bit])}"
