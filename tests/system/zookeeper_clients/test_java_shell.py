@@ -21,12 +21,19 @@ def mode(request: pytest.FixtureRequest) -> str:
     return request.param
 
 
+def _wait_connected(shell: Shell, lab: Lab, times: int = 1) -> None:
+    """Wait for the login too: with Netty, the client can drop a reply that arrives earlier."""
+    state = "state:SyncConnected" if lab.security.is_open else "state:SaslAuthenticated"
+    wait_until(lambda: shell.output.count(state) >= times, state)
+
+
 @pytest.fixture
 def shell(lab: Lab) -> Iterator[Shell]:
     """A shell whose root is the test's own directory."""
     made = Shell(lab.hosts + lab.root, *lab.security.java_flags)
-    yield made
-    made.close()
+    with contextlib.closing(made):
+        _wait_connected(made, lab)
+        yield made
 
 
 def fields(answer: str) -> dict[str, str]:
@@ -89,6 +96,7 @@ def test_count_quota_is_set_listed_with_its_usage_and_deleted(lab: Lab) -> None:
     # The quota commands ignore a chroot, so this shell has none.
     shell = Shell(lab.hosts, *lab.security.java_flags)
     with contextlib.closing(shell):
+        _wait_connected(shell, lab)
         shell.ask(f"create {lab.root}/child xyz")
         shell.ask(f"setquota -n 5 {lab.root}")
         answer = shell.ask(f"listquota {lab.root}")
@@ -103,7 +111,7 @@ def test_session_moves_to_another_server_when_its_server_is_killed(shell: Shell,
     owner = fields(shell.ask("stat /e"))["ephemeralOwner"]
     lab.kill_node_of(shell.pid)
     shell.wait_for("state:Disconnected")
-    wait_until(lambda: shell.output.count("state:SyncConnected") >= 2)
+    _wait_connected(shell, lab, times=2)
     assert fields(shell.ask("stat /e"))["ephemeralOwner"] == owner
 
 

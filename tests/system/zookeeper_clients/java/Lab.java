@@ -9,6 +9,8 @@ import java.util.List;
 import java.util.Timer;
 import java.util.TimerTask;
 import java.util.concurrent.Callable;
+import org.apache.zookeeper.WatchedEvent;
+import org.apache.zookeeper.Watcher;
 import org.apache.zookeeper.ZooDefs;
 import org.apache.zookeeper.data.ACL;
 import org.apache.zookeeper.data.Id;
@@ -87,6 +89,40 @@ public final class Lab {
     void ask(String request) throws IOException {
         System.out.println("@" + request);
         IN.readLine();
+    }
+
+    /**
+     * Wraps a session's watcher, so that it learns of each connection only after SaslAuthenticated.
+     * With Netty, the client drops a reply that arrives before its send thread has finished the
+     * login, and the call then hangs.
+     */
+    static Watcher afterLogin(Watcher watcher) {
+        return IS_OPEN ? watcher : new Watcher() {
+            private WatchedEvent connected;
+
+            @Override
+            public void process(WatchedEvent event) {
+                if (event.getType() != Event.EventType.None) {
+                    watcher.process(event);
+                    return;
+                }
+                WatchedEvent held = connected;
+                connected = null;
+                switch (event.getState()) {
+                    case SyncConnected:
+                    case ConnectedReadOnly:
+                        connected = event;
+                        break;
+                    case SaslAuthenticated:
+                        if (held != null) {
+                            watcher.process(held);
+                        }
+                        break;
+                    default:
+                        watcher.process(event);
+                }
+            }
+        };
     }
 
     static void check(boolean condition, String what) {

@@ -54,7 +54,7 @@ final class Plain {
 
     private static ZooKeeper open(String hosts, int timeoutMs, Lab lab, Events events)
             throws Exception {
-        ZooKeeper zk = new ZooKeeper(hosts + lab.root, timeoutMs, events);
+        ZooKeeper zk = new ZooKeeper(hosts + lab.root, timeoutMs, Lab.afterLogin(events));
         events.state(KeeperState.SyncConnected);
         return zk;
     }
@@ -292,7 +292,8 @@ final class Plain {
 
     static void readOnly(Lab lab) throws Exception {
         Events session = new Events();
-        try (ZooKeeper zk = new ZooKeeper(lab.hosts + lab.root, Lab.SESSION_MS, session, true)) {
+        try (ZooKeeper zk = new ZooKeeper(
+                lab.hosts + lab.root, Lab.SESSION_MS, Lab.afterLogin(session), true)) {
             session.state(KeeperState.SyncConnected);
             zk.create("/e", Lab.bytes("x"), OPEN_ACL_UNSAFE, CreateMode.EPHEMERAL);
             long before = zk.getSessionId();

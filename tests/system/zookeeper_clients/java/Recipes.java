@@ -27,6 +27,7 @@ import org.apache.curator.framework.recipes.queue.SimpleDistributedQueue;
 import org.apache.curator.framework.recipes.shared.SharedCount;
 import org.apache.curator.framework.state.ConnectionState;
 import org.apache.curator.retry.RetryForever;
+import org.apache.curator.utils.DefaultZookeeperFactory;
 import org.apache.zookeeper.CreateMode;
 import org.apache.zookeeper.KeeperException;
 
@@ -34,8 +35,14 @@ import org.apache.zookeeper.KeeperException;
 final class Recipes {
     private static final RetryPolicy RETRY = new RetryForever(50);
 
+    private static CuratorFrameworkFactory.Builder builder() {
+        return CuratorFrameworkFactory.builder().zookeeperFactory(
+                (hosts, timeoutMs, watcher, canBeReadOnly) -> new DefaultZookeeperFactory()
+                        .newZooKeeper(hosts, timeoutMs, Lab.afterLogin(watcher), canBeReadOnly));
+    }
+
     private static CuratorFramework open(String hosts, int timeoutMs, Lab lab) throws Exception {
-        CuratorFramework client = CuratorFrameworkFactory.builder()
+        CuratorFramework client = builder()
                 .connectString(hosts)
                 .namespace(lab.root.substring(1))
                 .sessionTimeoutMs(timeoutMs)
@@ -100,7 +107,7 @@ final class Recipes {
     }
 
     static void acls(Lab lab) throws Exception {
-        try (CuratorFramework eve = CuratorFrameworkFactory.builder()
+        try (CuratorFramework eve = builder()
                         .connectString(lab.hosts).namespace(lab.root.substring(1))
                         .authorization("digest", Lab.bytes("eve:pass")).retryPolicy(RETRY).build();
                 CuratorFramework other = open(lab)) {
