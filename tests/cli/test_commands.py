@@ -447,6 +447,19 @@ def test_history_lists_changes_newest_first_with_paging_by_limit_and_before() ->
     assert found["stat"]["version"] == 1
 
 
+def test_history_shows_the_user_of_each_change_without_the_password_hash() -> None:
+    cluster = CommandCluster()
+    peer = cluster.server.client("10.0.0.1:5")
+    peer.call(create("/a"))
+    peer.call(requests.Auth("digest", b"ann:secret"))
+    peer.call(put("/a", b"v"))
+
+    header, named, anonymous = _run(cluster, "history", "/a").stdout.splitlines()
+    assert header.split()[-3:] == ["client", "user", "value"]
+    assert named.split()[-3:] == ["10.0.0.1:5", "digest:ann", "v"]
+    assert "ann" not in anonymous
+
+
 def test_history_reports_that_nothing_is_retained_after_compaction() -> None:
     cluster = CommandCluster({"/a": b""})
     cluster.compact()

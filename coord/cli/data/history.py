@@ -85,7 +85,7 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
         earlier = f" before revision {before}" if before else ""
         output.echo(f"no history is retained for {path}{earlier}")
         return
-    table = output.Table(("revision", "time (UTC)", "change", "session", "client", "value"))
+    table = output.Table(("revision", "time (UTC)", "change", "session", "client", "user", "value"))
     for record in records:
         table.add(
             record.get("revision", ""),
@@ -93,6 +93,7 @@ def history_command(target: Target, path: str, limit: int, before: int | None) -
             _change(record),
             output.session_name(int(record.get("session") or 0)),
             record.get("address") or "",
+            ", ".join(f"{scheme}:{name}" for scheme, name in record.get("who") or ()),
             output.shown(record.get("data")),
         )
     table.show()
