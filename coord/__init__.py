@@ -32,4 +32,4 @@ started.
 
 from __future__ import annotations
 
-__version__ = "0.14.0.dev0"
+__version__ = "0.14.0"
