@@ -70,6 +70,9 @@ function outcome({ user, verified, has_users: hasUsers }) {
   return `Your changes will be recorded as ${user}. The password was not checked.`;
 }
 
+/** Has the server delete a dead cookie. Without a CSRF token, this cannot end a login that another tab has just begun. */
+export const forgetEndedLogin = () => ask("DELETE", "/v1/login", { isWrite: false });
+
 export async function signOut() {
   try {
     app.setLogin(await app.write("DELETE", "/v1/login"));

@@ -1,10 +1,10 @@
 // Previews how a membership change affects fault tolerance, using a dry run.
 
-import { ask } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { badge } from "/page/js/controls.js";
 import { h, patch } from "/page/js/dom.js";
 import { icon } from "/page/js/icons.js";
+import { forgetEndedLogin } from "/page/js/login.js";
 import { Visit } from "/page/js/visit.js";
 
 const ACTIONS = [
@@ -108,8 +108,7 @@ async function preview(body) {
   } catch (problem) {
     if (problem.status !== 401 || app.login.csrf) throw problem;
   }
-  // Without a CSRF token, this cannot end a login that another tab has just begun.
-  await ask("DELETE", "/v1/login", { isWrite: false });
+  await forgetEndedLogin();
   return send();
 }
 
