@@ -111,7 +111,9 @@ def test_a_copy_that_keeps_the_acls_names_each_secret_before_it_opens_them(visit
     dialog.get_by_label("New path").fill("/u-production")
     button(dialog, "Preview").click()
     dialog.get_by_label("Keep the current ACLs").check()
-    dialog.get_by_text(", ".join(f"/u-production/{it}" for it in keys)).wait_for()
+    dialog.get_by_text("This opens the values of").get_by_role("button", name="Show all 5").click()
+    named = dialog.get_by_label("All paths").get_by_role("listitem").all_inner_texts()
+    assert named == [f"/u-production/{it}" for it in keys]
     assert button(dialog, "Copy").is_disabled()
     dialog.get_by_label("Open 5 protected values").check()
     confirm(dialog, "Copy")
