@@ -368,7 +368,7 @@ async def cancel_new_tasks(call, before, turns):
 @pytest.mark.slow
 @in_virtual_time
 async def test_a_close_that_is_cancelled_with_all_tasks_leaves_no_session_alive(cluster):
-    """The client stayed connected and kept its locks, and later calls of close did nothing."""
+    """The client must disconnect and free its locks, at the latest in a second close."""
     for turns in range(1, 12):
         async with client_of(cluster) as client:
             await Lock(client, "/lock").acquire()

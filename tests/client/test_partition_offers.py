@@ -189,7 +189,7 @@ async def test_a_feed_that_is_handed_back_slowly_is_offered_again_at_once(cluste
 
 @fast_in_virtual_time
 async def test_an_error_every_few_minutes_moves_no_feed(cluster):
-    """Such errors once counted as one endless failure, so healthy feeds moved back and forth."""
+    """Each such error is a failure of its own, so the feed is healthy in between."""
     async with crawlers(cluster, *"abc", options={}) as group:
         await asyncio.sleep(2)
         owners = dict(group.working)

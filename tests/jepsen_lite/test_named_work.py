@@ -109,7 +109,7 @@ def test_recovery_is_judged_for_the_named_work_and_safety_for_all(events, named,
     ],
 )
 def test_each_value_that_has_tokens_needs_a_refused_stale_write(other, named, verdict, text):
-    """Shards without a guard were valid if the leader's work came first."""
+    """Shards without a guard are not valid, whatever the order of the values."""
     events = f"c begin {other}, {REFUSED.format('x1')}, c kill, c exit, b begin {other}, {END}"
     result = judged(events, *named.split())
     assert result.startswith(verdict)
@@ -202,7 +202,7 @@ WRITTEN = "a begin x, a effect x, a disconnect, a end x, b begin x, a reconnect"
 def test_work_that_has_written_resumes_only_with_another_accepted_write(
     later, lacks_own, lacks_any
 ):
-    """A leader whose every write failed in its second term was valid."""
+    """A leader whose every write fails in its second term is not valid."""
     monitor, since_ns = monitor_of(f"{WRITTEN}, {later}", "x"), 5 * NS_PER_S
     assert monitor.must_write_again("a") is lacks_own
     assert resumption.unwritten(monitor, since_ns, "a") == ["x"] * lacks_own
@@ -314,7 +314,7 @@ def test_the_time_without_a_leader_is_not_given_if_the_leader_is_not_known():
     ],
 )
 def test_silence_is_unknown_for_a_pattern_or_a_drained_queue(last, is_drained, ending, named):
-    """Correct workers that had finished every item were told to campaign again."""
+    """Correct workers that have finished every item must not be told to campaign again."""
     result = judged(f"{ITEMS}, {last}, {ending}", *named)
     is_unknown = is_drained or bool(named)
     assert result.startswith("unknown" if is_unknown else "invalid")

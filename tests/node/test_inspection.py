@@ -99,7 +99,7 @@ def _flood(single, client, count):
 
 
 def test_a_client_for_each_call_is_one_row_whose_opens_and_closes_are_writes():
-    """Each session made one call, so coord top showed no writes and blamed other clients."""
+    """Coord top must show that client's load, although each session makes only one call."""
     single = Single()
     service, watcher = single.client("10.0.0.1:1"), Peer(single, LOCAL)
     before = _report(watcher)

@@ -280,7 +280,7 @@ def test_pipelined_writes_of_many_sessions_are_applied_in_shared_batches():
 @pytest.mark.parametrize("busy", [1, 2])
 @pytest.mark.parametrize("size", [0, 60_000], ids=["places", "budget"])
 def test_a_quiet_client_still_pipelines_beside_busy_ones(busy, size):
-    """A looping client took all the room, and its neighbour's calls queued without end."""
+    """A looping client must leave room for its neighbour's calls."""
     single = Single()
     *loops, quiet = [zoo(single) for _ in range(busy + 1)]
     quiet.ok(create("/large", bytes(size)))

@@ -248,7 +248,7 @@ def test_would_allow_writes_without_predicts_the_effect_of_a_smaller_tree(
 
 @pytest.mark.uncompiled
 def test_an_unchanged_snapshot_directory_is_measured_without_listing_it(tmp_path, monkeypatch):
-    """A listing blocked the event loop while the disk was paused."""
+    """A listing would block the event loop while the disk is paused."""
     (tmp_path / "first").write_bytes(bytes(10))
     os.utime(tmp_path, (1_000, 1_000))
     measure = snapshot_bytes_in(tmp_path)

@@ -86,7 +86,7 @@ FINDINGS = {
 
 @pytest.mark.parametrize(("name", "data"), FINDINGS.values(), ids=FINDINGS)
 def test_malformed_inputs_found_by_fuzzing_are_rejected(name, data):
-    """Each of these was once accepted, or raised an exception that no caller handles."""
+    """None may be accepted, or raise an exception that no caller handles."""
     assert not TARGETS[name][0](data)
 
 

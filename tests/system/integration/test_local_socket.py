@@ -204,7 +204,7 @@ def test_a_server_that_waits_to_be_added_does_not_claim_that_no_user_exists(
 
 
 def test_an_operator_finds_a_leak_of_connections_on_a_full_server(make_cluster, socket_path):
-    """The local socket was refused too, and the commands advised starting the server."""
+    """The local socket must stay available when the client port is full."""
     cluster = make_cluster(1)
     node, local = cluster[1], ("--hosts", f"unix:{socket_path}")
     limits = ("connections_max", "connections_per_address_max", "sessions_max")

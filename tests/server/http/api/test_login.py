@@ -101,7 +101,7 @@ async def test_a_browser_that_signs_in_again_ends_its_former_login(api: Api) -> 
 
 
 async def test_signing_out_ends_the_logins_of_all_cookies_that_the_browser_sends(api: Api) -> None:
-    """With a second cookie, as from a proxy's path prefix, the page stayed signed in."""
+    """A second cookie, as from a proxy's path prefix, must not keep the page signed in."""
     logins = [await sign_in(api), await sign_in(api, user="bob")]
     both = {"Cookie": "; ".join(it["headers"]["Cookie"] for it in logins)}
     csrf = (await api.get("/v1/login", headers=both))["csrf"]

@@ -20,7 +20,7 @@ def press(within, name):
 
 @pytest.mark.parametrize("is_subtree", [True, False])
 def test_a_changed_acl_needs_another_confirmation(new_tab, client, is_subtree):
-    """The delete went ahead, although Undo could no longer recreate the znode."""
+    """The new ACL may keep Undo from recreating the znode."""
     top = f"/delete-acl-{is_subtree}"
     client.create(f"{top}/key", b"old", make_parents=True)
     path = top if is_subtree else f"{top}/key"
