@@ -89,6 +89,7 @@ class Cache:
     which counts toward the call's ``timeout_s``.
     """
 
+    _DELAYS_HOLDS: ClassVar = True
     _SCOPE: ClassVar[Scope]
 
     def __init__(self, client: Client, path: str) -> None:
@@ -139,7 +140,8 @@ class Cache:
         self._error = None
         self._task = self._client.spawn(self._run(), "coord-cache")
         self._task.add_done_callback(lambda _: self._progress.set())
-        self._client.copies.add(self._task, f"the cache of {self.path}", self.wait_current)
+        if self._DELAYS_HOLDS:
+            self._client.copies.add(self._task, f"the cache of {self.path}", self.wait_current)
         self._is_in_use = True
         if wait:
             try:

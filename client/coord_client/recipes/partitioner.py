@@ -139,6 +139,7 @@ class Partitioner:
         """``identity`` must be unique among the members."""
         self._client = client
         self._dir = Directory(client, path, self.KIND, acl, OWNERS)
+        self._group = _Members(self._dir)
         self._identity = checked_member_name(identity)
         self._owned: dict[str, Partition] = {}
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -274,7 +275,7 @@ class Partitioner:
             raise self._client.failure
 
     async def _take_part(self, work: Work) -> None:
-        group, published = _Members(self._dir), self._listed()
+        group, published = self._group, self._listed()
         self._assigned, self._kept = set(), set()
         member = await group.join(self._identity, encode_names(published), wait=True)
         async with member, group.view(background=True) as view:
