@@ -75,7 +75,12 @@ class Tap:
 
 
 def _watch(
-    xid: int, path: str, mode: int = PERSISTENT, values: bool = False, resume: Any = None
+    xid: int,
+    path: str,
+    mode: int = PERSISTENT,
+    values: bool = False,
+    resume: Any = None,
+    _with_acls: bool = False,
 ) -> Asked:
     return Asked(xid, "watch", path, mode, values, -1 if resume is None else resume[1])
 
