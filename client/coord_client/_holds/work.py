@@ -44,7 +44,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -171,81 +171,87 @@ class Drain:
         return self.has_stopped_part or (self.has_begun and any(w.ends_drains for w in self.around))
 
 
+@dataclass(eq=False, repr=False, slots=True, weakref_slot=True)
 class Work:
     """The code that runs under one hold: its owner and the calls and threads that it starts.
 
     An instance without a ``path``, such as that of a scheduler's runner, has no hold.
     """
 
-    def __init__(self, path: str = "", wake: Callable[[], None] = lambda: None) -> None:
-        self.path, self.subject, self.wake = path, path, wake
-        self.owner: Owner = None
-        """The task or thread responsible for the work. None unless the work is in a WorkTable."""
-        self.place = ""
-        """The thread to name in warnings, if the work runs on a thread other than its owner."""
-        self.is_block = False
-        """Whether a ``with`` block or recipe encloses the work, and so reports its end."""
-        self.is_supervised = False
-        """Whether a recipe stops the work on request, so closing need not cancel the owner."""
-        self.is_inside = False
-        """Whether the owner entered, or was started in, the client's ``async with`` block or a
-        later client's. Also True if the client has no such block. An owner outside may be awaiting
-        the close, so waiting for that owner could deadlock."""
-        self.is_held = bool(path)
-        """Whether the work has a hold that has neither ended nor been revoked."""
-        self.is_lost = False
-        """Whether the hold has ended other than by a release or the client's close."""
-        self.parts: tuple[Work, ...] = ()
-        """The work under each hold that the block entered at once, as that of a multi-lock does."""
-        self.is_partly_lost = False
-        """Whether one of ``parts`` was lost before an explicit close. That close does not wait for
-        the work, but the intact hold stays until the work ends."""
-        self.supervisors: tuple[Work, ...] = ()
-        """The supervised work inside which this work began."""
-        self.is_cancelled_by_recipe = False
-        """Whether the recipe has cancelled the task that runs this supervised work."""
-        self.has_seen_stop = False
-        """Whether a request to stop has reached the work, which may therefore have ended early."""
-        self.drain: Drain | None = None
-        """Set if a shutdown leaves it to the recipe when to tell the work to stop."""
-        self.ends_drains = self.is_seen_by_stranger = False
-        """Whether the hold has ended under the recipes inside, and whether a thread that may work
-        for any of their jobs has seen a request to stop."""
-        self.stop_task: Callable[[], None] | None = None
-        """Set while a recipe runs the work in a task that it has not cancelled yet."""
-        self.slow_at, self.is_overdue = math.inf, False
-        """When to report that the work is slow to stop, and whether it has missed its deadline."""
-        self.has_own_warning: Callable[[], bool] = lambda: False
-        """Whether the recipe itself warns if the work does not stop in time."""
-        self.is_left = False
-        """Whether the owner is done with the work."""
-        self.was_closed = False
-        """Whether the owner left the work while the client was closing."""
-        self.is_abandoned = False
-        """Whether the release is put off because the owner left a call or thread running."""
-        self.is_interrupted = False
-        """Whether the owner left the work by a SystemExit or KeyboardInterrupt that may be ending
-        the process."""
-        self.waits_for_threads = False
-        """Whether to keep the hold for busy threads that merely might be doing the work."""
-        self.older: set[object] = set()
-        """Threads and calls that are known to have begun before the work."""
-        self.workers: set[threading.Thread] | None = None
-        """If set by :meth:`narrow`, the only threads that :meth:`threads` can return."""
-        self.own_workers: set[threading.Thread] = set()
-        """The pool threads that the work was awaiting, without ``run_in_executor``, when an
-        exception ended it."""
-        self.cancellations, self.is_cleanup = 0, False
-        """The owner task's ``cancelling()`` count when the work began. The task may have ignored
-        those cancellations, so ``is_cancelled`` counts only later ones while the task runs.
-        ``is_cleanup`` tells that an enclosing recipe had already cancelled its function."""
-        self.cancelled_at = math.inf
-        """Since when each check has found the owner cancelled, by ``time.monotonic``."""
-        self.calls: set[ExecutorCall] = set()
-        self.release: asyncio.Task[None] | None = None
-        self.pending_cancel: asyncio.TimerHandle | None = None
-        """Cancels the task of a block that a close has dropped, unless the block ends first."""
-        self._callbacks: list[Callable[[], object]] = []
+    path: str = ""
+    subject: str = ""
+    is_held: bool = False
+    """Whether the work has a hold that has neither ended nor been revoked."""
+    wake: Callable[[], None] = lambda: None
+    owner: Owner = None
+    """The task or thread responsible for the work. None unless the work is in a WorkTable."""
+    place: str = ""
+    """The thread to name in warnings, if the work runs on a thread other than its owner."""
+    is_block: bool = False
+    """Whether a ``with`` block or recipe encloses the work, and so reports its end."""
+    is_supervised: bool = False
+    """Whether a recipe stops the work on request, so closing need not cancel the owner."""
+    is_inside: bool = False
+    """Whether the owner entered, or was started in, the client's ``async with`` block or a later
+    client's. Also True if the client has no such block. An owner outside may be awaiting the close,
+    so waiting for that owner could deadlock."""
+    is_lost: bool = False
+    """Whether the hold has ended other than by a release or the client's close."""
+    parts: tuple[Work, ...] = ()
+    """The work under each hold that the block entered at once, as that of a multi-lock does."""
+    is_partly_lost: bool = False
+    """Whether one of ``parts`` was lost before an explicit close. That close does not wait for the
+    work, but the intact hold stays until the work ends."""
+    supervisors: tuple[Work, ...] = ()
+    """The supervised work inside which this work began."""
+    # The request to stop.
+    stop_task: Callable[[], None] | None = None
+    """Set while a recipe runs the work in a task that it has not cancelled yet."""
+    is_cancelled_by_recipe: bool = False
+    """Whether the recipe has cancelled the task that runs this supervised work."""
+    is_cleanup: bool = False
+    """Whether an enclosing recipe had already cancelled its function when this work began."""
+    cancellations: int = 0
+    """The owner task's ``cancelling()`` count when the work began. The task may have ignored those
+    cancellations, so ``is_cancelled`` counts only later ones while the task runs."""
+    cancelled_at: float = math.inf
+    """Since when each check has found the owner cancelled, by ``time.monotonic``."""
+    pending_cancel: asyncio.TimerHandle | None = None
+    """Cancels the task of a block that a close has dropped, unless the block ends first."""
+    has_seen_stop: bool = False
+    """Whether a request to stop has reached the work, which may therefore have ended early."""
+    is_seen_by_stranger: bool = False
+    """Whether it has reached a thread that may work for any job of the recipes inside."""
+    drain: Drain | None = None
+    """Set if a shutdown leaves it to the recipe when to tell the work to stop."""
+    ends_drains: bool = False
+    """Whether the hold has ended under the recipes inside."""
+    slow_at: float = math.inf
+    """When to report that the work is slow to stop."""
+    is_overdue: bool = False
+    has_own_warning: Callable[[], bool] = lambda: False
+    """Whether the recipe itself warns if the work does not stop in time."""
+    # The end of the work, and what its owner leaves running.
+    is_left: bool = False
+    """Whether the owner is done with the work."""
+    was_closed: bool = False
+    """Whether the owner left the work while the client was closing."""
+    is_abandoned: bool = False
+    """Whether the release is put off because the owner left a call or thread running."""
+    is_interrupted: bool = False
+    """Whether the owner left by a SystemExit or KeyboardInterrupt that may end the process."""
+    waits_for_threads: bool = False
+    """Whether to keep the hold for busy threads that merely might be doing the work."""
+    older: set[object] = field(default_factory=set)
+    """Threads and calls that are known to have begun before the work."""
+    workers: set[threading.Thread] | None = None
+    """If set by :meth:`narrow`, the only threads that :meth:`threads` can return."""
+    own_workers: set[threading.Thread] = field(default_factory=set)
+    """The pool threads that the work was awaiting, without ``run_in_executor``, when an exception
+    ended it."""
+    calls: set[ExecutorCall] = field(default_factory=set)
+    release: asyncio.Task[None] | None = None
+    _callbacks: list[Callable[[], object]] = field(default_factory=list)
 
     @property
     def thread(self) -> threading.Thread | None:
@@ -559,7 +565,7 @@ class WorkTable:
         return True
 
     def note_cancellations(self) -> None:
-        """Time the owners' cancellations, and have each ``wait_lost`` that they may end look."""
+        """Record since when each owner has been cancelled, and wake its hold's ``wait_lost``."""
         for work in self._holds:
             if work.is_held and not work.is_supervised and work.note_cancellation():
                 work.wake()

@@ -24,7 +24,6 @@ from coord.model.errors import (
     OperationTimeoutError,
     OverloadedError,
     TooLargeError,
-    TransactionError,
 )
 from coord.model.partitioners import MEMBERS, OWNERS, decode_names, encode_names
 from coord.model.paths import name_of
@@ -327,7 +326,7 @@ class Partitioner:
                 await member.update(encode_names(names))
                 published, failures = names, 0
             except CoordError as error:
-                cause = cause_of(error) if isinstance(error, TransactionError) else error
+                cause = cause_of(error)
                 if isinstance(cause, NoAuthError) and has_offers:
                     self._stop_offering(cause)
                     continue

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from coord.model.errors import CoordError, NoAuthError, TransactionError
+from coord.model.errors import CoordError, NoAuthError
+from coord.model.recipe_steps import cause_of
 from coord_client._api.client import Client
 from coord_client._network.retry import failed_term_pause_ms
 from coord_client._runtime.log import log
@@ -52,7 +53,6 @@ async def remove_own(
     try:
         await remove()
     except CoordError as error:
-        codes = error.results if isinstance(error, TransactionError) else [error.code]
-        if NoAuthError.code in codes:
+        if isinstance(cause_of(error), NoAuthError):
             warn_once(client, f"no permission to delete this client's znodes at {path}; retrying")
             client.clean_up(remove_own(client, path, remove, refusals + 1))
