@@ -153,11 +153,18 @@ class Cache:
 
     async def close(self) -> None:
         """Stop following changes and end the iterators. Does not wait for the cluster."""
-        self._is_in_use = False
-        if self._task is not None and not self._task.done() and self._forks == fork_count():
+        if not self._is_closed and self._forks == fork_count():
             self._check_wait()
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        if self.close_nowait():
+            await self.wait_closed()
+
+    def close_nowait(self) -> bool:
+        """Close the cache without waiting for its task. Return whether that was running.
+
+        :meta private:
+        """
+        self._is_in_use = False
+        return self._task is not None and self._forks == fork_count() and self._task.cancel()
 
     __enter__ = ASYNC_ONLY
 

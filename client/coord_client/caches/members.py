@@ -17,13 +17,6 @@ class MemberCache(ChildrenCache):
 
     _DELAYS_HOLDS = False  # The view decides from when on a hold waits for it.
 
-    def stop(self) -> None:
-        """Close the cache without waiting. From Python 3.13, a wait at the end of a view's block
-        can raise a pending cancellation in place of the block's error."""
-        self._is_in_use = False
-        if self._task is not None and not self._client.is_forked:
-            self._task.cancel()
-
     async def _pages(self, feed: ChangeFeed) -> AsyncIterator[list[tuple[str, bytes]]]:
         try:
             listing, stream = await self._client.list_and_watch(
