@@ -88,6 +88,16 @@ async def test_closing_a_view_fails_a_pending_wait_changed(cluster: MemoryCluste
 
 
 @in_virtual_time
+async def test_a_view_is_current_when_it_reports_its_first_members(cluster: MemoryCluster) -> None:
+    """Otherwise a callback that ignores a stale view would miss them."""
+    async with client_of(cluster) as client:
+        view, seen = Group(client, "/g").view(), []
+        view.on_change(lambda _: seen.append(view.is_stale))
+        async with view:
+            assert seen == [False]
+
+
+@in_virtual_time
 async def test_close_during_an_outage_fails_a_pending_join_and_completes_a_leave(
     cluster: MemoryCluster,
 ) -> None:

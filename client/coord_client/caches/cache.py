@@ -163,7 +163,7 @@ class Cache:
 
         :meta private:
         """
-        self._is_in_use = False
+        self._is_in_use, self._feed = False, None
         return self._task is not None and self._forks == fork_count() and self._task.cancel()
 
     __enter__ = ASYNC_ONLY
