@@ -98,6 +98,23 @@ async def test_a_view_is_current_when_it_reports_its_first_members(cluster: Memo
 
 
 @in_virtual_time
+async def test_closing_the_client_fails_a_view_that_is_loading(cluster: MemoryCluster) -> None:
+    """The error is the one that an open view raises, because the caller has made no mistake."""
+
+    def fail_at_listing(request):
+        if isinstance(request, rq.ListWatch):
+            cluster.down.update(cluster.connect_string.split(","))
+            cluster.cut()
+
+    async with client_of(cluster) as client:
+        cluster.before_request = fail_at_listing
+        opening = asyncio.ensure_future(Group(client, "/g").view().__aenter__())
+        await until(lambda: cluster.down)
+    with pytest.raises(ConnectionLostError, match="closed"):
+        await opening
+
+
+@in_virtual_time
 async def test_close_during_an_outage_fails_a_pending_join_and_completes_a_leave(
     cluster: MemoryCluster,
 ) -> None:
