@@ -221,7 +221,8 @@ async def _prepare_dead(queue: RecipeSteps) -> list[Acl] | None:
 
 
 async def _acl_for_dead(queue: RecipeSteps) -> tuple[Acl, ...]:
-    """The ACL of ``items``, in which whoever may delete an item may also create its letter.
+    """Return the ACL for a new ``dead``. It is a copy of the ACL of ``items``, with CREATE added to
+    each entry that has DELETE, so that every consumer can add letters.
 
     If that ACL cannot be copied in full, ``dead`` inherits the queue's. A partial copy could keep
     consumers from adding letters.

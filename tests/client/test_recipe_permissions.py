@@ -320,3 +320,49 @@ async def test_a_requeue_that_would_lock_the_consumers_out_is_refused(cluster):
             await WorkQueue(joe, PATH).requeue(letter)
         await WorkQueue(joe, PATH, acl=TEAM).requeue(letter)
         assert readers_of(cluster, "items") == {"ann", "bob", "joe"}
+
+
+@pytest.mark.parametrize("how", ["retry", "requeue", "suspect"])
+@fast_in_virtual_time
+async def test_a_worker_skips_an_item_until_it_may_read_it(cluster, caplog, how):
+    """The copy is readable only by ann. The other job has failed or crashed twice, so its turn
+    depends on the copy."""
+    seen = []
+
+    async def handler(job):
+        seen.append(job.data)
+
+    async with user(cluster, "ann") as ann, user(cluster, "bob") as bob:
+        queue = WorkQueue(ann, PATH, max_attempts=1)
+        await queue.size()
+        await WorkQueue(ann, PATH, acl=TEAM).put(b"secret")
+        if how == "requeue":
+            await fail_next(queue)
+            await queue.requeue(*await queue.dead_letters())
+        else:
+            await (await queue.get()).retry()
+        assert readers_of(cluster, "items") == {"ann"}
+        await queue.put(b"other")
+        copy, other = sorted(await ann.children(f"{PATH}/items"))
+        await ann.create(f"{PATH}/claims/{other}.attempts", b"2")
+        if how == "suspect":
+            await ann.create(f"{PATH}/claims/{copy}.attempts", b"2")
+        else:
+            await ann.create(f"{PATH}/claims/{other}.after1000")
+
+        async with running(WorkQueue(bob, PATH).run_forever(handler)):
+            await asyncio.sleep(5)
+            assert seen == [b"other"]
+            await asyncio.sleep(100)
+            await bob.add_auth("digest", "ann:pw")
+            await asyncio.sleep(61)
+            assert seen == [b"other", b"secret"]
+    assert caplog.text.count("may not read") == 1
+
+
+@fast_in_virtual_time
+async def test_a_worker_that_may_not_claim_a_readable_item_stops(cluster):
+    async with user(cluster, "ann") as ann, user(cluster, "bob") as bob, asyncio.timeout(60):
+        await WorkQueue(ann, PATH, acl=acl_of(ann=ALL, bob=READ)).put(b"job")
+        with pytest.raises(NoAuthError):
+            await WorkQueue(bob, PATH).run_forever(lambda _: asyncio.sleep(0))

@@ -13,6 +13,7 @@ from typing import Final, Generic, TypeVar
 from coord.model import requests as rq
 from coord.model.acl import READ_ONLY
 from coord.model.errors import (
+    NoAuthError,
     TransactionError,
 )
 from coord.model.limits import PAGE_CHILDREN_MAX
@@ -27,7 +28,7 @@ from coord_client.recipes.claim_order import ClaimOrder, Overlapping
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery, attempts_of
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.hold import Hold, first_of, outcome_of
-from coord_client.recipes.repair import report_stray
+from coord_client.recipes.repair import report_stray, warn_once
 from coord_client.recipes.retry_order import Retry, RetryOrder, is_new, retries_of
 from coord_client.recipes.suspects import SuspectGate, is_suspect
 
@@ -41,6 +42,8 @@ _LOOKAHEAD: Final = 32
 It stops at this many available items, so that it does not list a whole backlog of delayed ones."""
 _COUNTS_READ: Final = 32
 """For how many failed items a search reads the attempt count, and for how many crashed ones."""
+_UNREADABLE_S: Final = 60
+"""How often a consumer tries the items that it may not read. No watch reports a change of that."""
 
 
 async def cluster_time_ms(queue: Directory) -> int:
@@ -75,6 +78,9 @@ class JobSearch(Generic[J]):
         """How far the cluster's clock was ahead of the client's when last read, at most."""
         self._reading_clock = asyncio.Lock()
         """Lets concurrent searches share a reading of the clock, because each costs a write."""
+        self._unreadable: set[str] = set()
+        """The items that searches skip until the client's clock reaches ``_forget_at_ms``."""
+        self._forget_at_ms = 0.0
 
     async def wait_job(self, gate: SuspectGate | None = None) -> J:
         """Claim an item, and wait for one if none is available. ``gate`` limits the suspects."""
@@ -86,15 +92,25 @@ class JobSearch(Generic[J]):
                 opening = gate.next_opening if gate else None
                 if isinstance(found := await self.take(gate), Hold):
                     return found
+                wait_s = math.inf if found is None else self._wait_s(found)
+                if self._unreadable:
+                    wait_s = min(wait_s, _UNREADABLE_S)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if found is None else self._wait_s(found)):
+                    async with asyncio.timeout(None if wait_s == math.inf else wait_s):
                         await (first_of(changed(), opening.wait()) if opening else changed())
                 await self._order.wait_turn(partial(changed, self._dir / "items"))
 
     async def take(self, gate: SuspectGate | None = None) -> J | int | None:
         """Claim an available item, or return the next due time (cluster clock, ms), if any."""
-        with self._order.search() as overlapping:
-            return await self._search(overlapping, gate)
+        if (now_ms := self._client.clock_ms()) >= self._forget_at_ms:
+            self._unreadable, self._forget_at_ms = set(), now_ms + 1_000 * _UNREADABLE_S
+        while True:
+            known = len(self._unreadable)
+            with self._order.search() as overlapping:
+                found = await self._search(overlapping, gate)
+            # A suspect that has turned out to be unreadable was chosen instead of all others.
+            if isinstance(found, Hold) or len(self._unreadable) <= known:
+                return found
 
     async def _search(self, overlapping: Overlapping, gate: SuspectGate | None) -> J | int | None:
         after = _BEFORE_ITEMS
@@ -105,8 +121,8 @@ class JobSearch(Generic[J]):
         now_ms = await self._now_ms(claims)
         retries, suspects = await self._failed_items(claims, now_ms, gate)
         self._taken = len(claims.held) + len(claims.backoffs) + len(suspects)
-        skipped = claims.held | {it.name for it in retries}
-        claim = partial(self._claim, claims=claims, gate=gate)
+        skipped = claims.held | self._unreadable | {it.name for it in retries}
+        claim = partial(self._claim_if_readable, claims=claims, gate=gate)
         delayed: list[int] = []
         seen: set[str] = set()
         available: list[str] = []
@@ -159,10 +175,9 @@ class JobSearch(Generic[J]):
         search reaches it, any other failed item is placed by the end of its backoff.
         """
         read, limit = self._deliveries.counts, self._deliveries.max_attempts
-        failed = sorted(it for it, end_ms in claims.backoffs.items() if 0 < end_ms <= now_ms)
-        crashed = sorted(
-            claims.records.keys() - claims.backoffs.keys() - claims.held if gate else ()
-        )
+        items = claims.records.keys() - self._unreadable
+        failed = sorted(it for it in items if 0 < claims.backoffs.get(it, 0) <= now_ms)
+        crashed = sorted(items - claims.backoffs.keys() - claims.held if gate else ())
         counts = await read([], claims)
 
         def used(item: str) -> int:
@@ -181,10 +196,28 @@ class JobSearch(Generic[J]):
         # A session-level read is fresh enough, because it follows a linearizable read of the
         # claims.
         path = self._client.server_path(self._dir / "items")
-        limit = min(self._taken + self._order.names_wanted, PAGE_CHILDREN_MAX)
+        wanted = self._taken + len(self._unreadable) + self._order.names_wanted
+        limit = min(wanted, PAGE_CHILDREN_MAX)
         request = rq.Children(path, False, ReadLevel.SESSION, after, limit, 0)
         names, _, more, _ = (await self._client.submit(request, Kind.READ)).body
         return names, more
+
+    async def _claim_if_readable(
+        self, name: str, claims: Claims, gate: SuspectGate | None
+    ) -> J | None:
+        """Like ``_claim``, but leave an item that this client may not read to other consumers.
+        A retry or requeue by a consumer without ADMIN can create one."""
+        try:
+            return await self._claim(name, claims, gate)
+        except NoAuthError:
+            try:
+                await self._client.get(self._dir / f"items/{name}", timeout_s=math.inf)
+            except NoAuthError:
+                self._unreadable.add(name)
+                text = f"skipping the jobs of {self._dir.path} that this client may not read"
+                warn_once(self._client, f"{text}; give all participants the same acl")
+                return None
+            raise
 
     async def _claim(self, name: str, claims: Claims, gate: SuspectGate | None) -> J | None:
         """Claim an item. Return None if it has become a dead letter instead, or is a suspect that

@@ -8,12 +8,14 @@ ahead of later ones.
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 from typing import NamedTuple
 
+from coord.model.errors import NoAuthError
 from coord.model.types import ReadLevel
 from coord.model.work_queues import ITEM
 from coord_client._session.values import Node
@@ -91,7 +93,9 @@ class RetryOrder:
         return min(due_ms, added_ms)
 
     async def _added_ms(self, name: str) -> float:
-        """When an item was added. One that is gone counts as old, which lets no retry go early."""
-        path = self._queue / f"items/{name}"
-        stat = await self._queue.client.exists(path, level=ReadLevel.SESSION, timeout_s=math.inf)
+        """When an item was added. One that is gone or unreadable counts as old, which lets no retry
+        go early."""
+        client, path, stat = self._queue.client, self._queue / f"items/{name}", None
+        with contextlib.suppress(NoAuthError):
+            stat = await client.exists(path, level=ReadLevel.SESSION, timeout_s=math.inf)
         return 0 if stat is None else stat.ctime_ms
