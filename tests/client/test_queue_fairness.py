@@ -314,6 +314,37 @@ async def test_the_queues_of_a_client_run_one_suspect_at_a_time(cluster):
 
 @pytest.mark.slow
 @fast_in_virtual_time
+async def test_a_job_that_kills_its_worker_lets_the_suspects_of_other_queues_go_ahead(cluster):
+    """The worker always starts the fatal job's queue first, and after its session has ended."""
+    done = []
+
+    async def kill(_):
+        await asyncio.sleep(2)
+        cluster.expire(worker.session_id)
+        has_crashed.set()
+        await asyncio.Event().wait()
+
+    async def finish(job):
+        await asyncio.sleep(1)
+        done.append(job.data)
+
+    async with client_of(cluster) as client:
+        for path in ("/q", "/r"):
+            await WorkQueue(client, path).put(b"job")
+            await crash(cluster, 1, times=2, path=path)
+        for _ in range(5):
+            has_crashed = asyncio.Event()
+            async with (
+                client_of(cluster) as worker,
+                running(WorkQueue(worker, "/q"), kill, 1),
+                running(WorkQueue(worker, "/r"), finish, 1),
+            ):
+                await has_crashed.wait()
+    assert done == [b"job"]
+
+
+@pytest.mark.slow
+@fast_in_virtual_time
 async def test_a_suspect_starts_once_the_claim_of_another_has_failed(cluster):
     """A rival takes the first suspect while the worker's claim is on its way."""
     is_claiming = asyncio.Event()

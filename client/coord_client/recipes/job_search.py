@@ -227,7 +227,7 @@ class JobSearch(Generic[J]):
             return None
         has_crashed = name in claims.records and name not in claims.backoffs
         if gate and has_crashed and is_suspect(delivery.attempt - 1, self._deliveries.max_attempts):
-            return await gate.admit(partial(self._deliver, name, delivery))
+            return await gate.admit(partial(self._deliver, name, delivery), delivery.attempt - 1)
         return await self._deliver(name, delivery)
 
     async def _deliver(self, name: str, delivery: Delivery) -> J:

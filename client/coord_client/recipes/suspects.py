@@ -20,6 +20,9 @@ J = TypeVar("J")
 
 _ALONE_S: Final = 60.0
 """For how long a running suspect holds up the others. It may be a job that runs for hours."""
+_PAUSE_S: Final = 0.1
+"""How long a suspect waits before its claim, for each attempt that it has used beyond two."""
+_PAUSE_S_MAX: Final = 1.0
 
 
 def is_suspect(attempts: int, max_attempts: float) -> bool:
@@ -51,8 +54,14 @@ class SuspectGate:
         chosen = min(suspects, key=lambda it: (suspects[it], it))
         return list(dict.fromkeys(chosen if it in suspects else it for it in names))
 
-    async def admit(self, claim: Callable[[], Awaitable[J]]) -> J | None:
-        """Claim a suspect and close the gate, or return None if it is closed already."""
+    async def admit(self, claim: Callable[[], Awaitable[J]], attempts: int) -> J | None:
+        """Claim a suspect and close the gate, or return None if it is closed already.
+
+        A pause lets other queues' suspects with fewer ``attempts`` go first. Without it, a job that
+        kills its worker could be the first at the gate after every restart.
+        """
+        if attempts > 2 and not self.is_closed:
+            await asyncio.sleep(min((attempts - 2) * _PAUSE_S, _PAUSE_S_MAX))
         if self.is_closed:
             return None
         self.is_closed = True
