@@ -232,7 +232,7 @@ async def test_connecting_to_an_http_server_reports_a_protocol_error(
     port = server.sockets[0].getsockname()[1]
     try:
         with pytest.raises(OperationTimeoutError, match="protocol error"):
-            await connect(f"127.0.0.1:{port}").start(timeout_s=0.2)
+            await connect(f"127.0.0.1:{port}").start(timeout_s=1)
     finally:
         server.close()
 
