@@ -366,3 +366,14 @@ async def test_a_worker_that_may_not_claim_a_readable_item_stops(cluster):
         await WorkQueue(ann, PATH, acl=acl_of(ann=ALL, bob=READ)).put(b"job")
         with pytest.raises(NoAuthError):
             await WorkQueue(bob, PATH).run_forever(lambda _: asyncio.sleep(0))
+
+
+@pytest.mark.slow
+@fast_in_virtual_time
+async def test_a_worker_that_may_read_none_of_a_long_backlog_stops(cluster):
+    async with user(cluster, "ann") as ann, user(cluster, "bob") as bob, asyncio.timeout(600):
+        await WorkQueue(ann, PATH).size()
+        for _ in range(3):
+            await WorkQueue(ann, PATH, acl=acl_of(ann=ALL)).put_all([b"job"] * 400)
+        with pytest.raises(NoAuthError):
+            await WorkQueue(bob, PATH).run_forever(lambda _: asyncio.sleep(0))

@@ -44,6 +44,9 @@ _COUNTS_READ: Final = 32
 """For how many failed items a search reads the attempt count, and for how many crashed ones."""
 _UNREADABLE_S: Final = 60
 """How often a consumer tries the items that it may not read. No watch reports a change of that."""
+_UNREADABLE_MAX: Final = 1_000
+"""How many such items a consumer skips before it raises. Each try costs a claim, so a consumer that
+may read nothing would otherwise go through a long backlog for ever."""
 
 
 async def cluster_time_ms(queue: Directory) -> int:
@@ -213,6 +216,8 @@ class JobSearch(Generic[J]):
             try:
                 await self._client.get(self._dir / f"items/{name}", timeout_s=math.inf)
             except NoAuthError:
+                if len(self._unreadable) >= _UNREADABLE_MAX:
+                    raise
                 self._unreadable.add(name)
                 text = f"skipping the jobs of {self._dir.path} that this client may not read"
                 warn_once(self._client, f"{text}; give all participants the same acl")

@@ -52,7 +52,8 @@ PRIORITY_MAX: Final = 999
 class WorkQueue:
     """Delivers each item to one consumer at a time, until it is acknowledged or dead-lettered.
 
-    A consumer leaves the items that it may not read to the others, and logs one warning.
+    A consumer leaves the items that it may not read to the others, and logs one warning. If it
+    meets more than 1,000 of them, it raises NoAuthError.
 
     :param client: The client whose session is used.
     :param path: The recipe's znode. All participants give the same path.
