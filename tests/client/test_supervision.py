@@ -239,6 +239,23 @@ async def test_a_leader_that_polls_its_hold_saves_its_checkpoint_after_a_signal(
 
 
 @in_virtual_time
+async def test_a_handler_that_sees_the_leadership_lost_does_not_complete_its_job(cluster):
+    async def work(leadership):
+        cluster.remove("/leader/holder")
+        await leadership.wait_lost()
+
+    async def lead(leadership):
+        terms.append(leadership)
+        if len(terms) == 1:
+            await serve(client, "queue", lambda _: work(leadership), 60)
+
+    async with client_of(cluster) as client:
+        terms = []
+        await LeaderElection(client, "/leader", "me").run(lead)
+    assert not await counts_as_done(cluster, "queue")
+
+
+@in_virtual_time
 async def test_a_run_that_has_survived_a_cancellation_succeeds_in_the_drain(cluster):
     """Before Python 3.13, a failed TaskGroup leaves its task's count of cancellations raised."""
     began = asyncio.Event()

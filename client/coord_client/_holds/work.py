@@ -280,7 +280,6 @@ class Work:
     def note_stop_seen(self) -> None:
         """Record that the caller has learnt of the request to stop this work. A job or run in which
         that happens may end early too, unless it has made the request itself."""
-        self.has_seen_stop = True
         self.is_seen_by_stranger |= bool(self.owner) and not (running_loop() or _enclosing.get())
         for it in (*self.supervisors, *_enclosing.get()):
             if it.drain and (it.drain.has_begun or (self.owner and self in it.drain.around)):
