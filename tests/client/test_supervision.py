@@ -256,6 +256,25 @@ async def test_a_handler_that_sees_the_leadership_lost_does_not_complete_its_job
 
 
 @in_virtual_time
+async def test_a_thread_that_an_earlier_block_has_abandoned_does_not_undo_jobs(cluster):
+    began, may_end, loop = threading.Event(), threading.Event(), asyncio.get_running_loop()
+
+    async with Client(cluster.connect_string, dial=cluster.dial, clock_ms=loop.now_ms) as client:
+        with ThreadPoolExecutor() as pool:
+            async with Lock(client, "/lock") as hold:
+                call = loop.run_in_executor(pool, lambda: (began.set(), may_end.wait(HANG_AFTER_S)))
+                assert began.wait(HANG_AFTER_S)
+                call.cancel()
+            task = asyncio.create_task(serve(client, "queue", lambda _: asyncio.sleep(0.1)))
+            assert not pool.submit(lambda: hold.is_held).result()
+            await asyncio.sleep(1)
+            is_done = await counts_as_done(cluster, "queue")
+            may_end.set()
+    await task
+    assert is_done
+
+
+@in_virtual_time
 async def test_a_run_that_has_survived_a_cancellation_succeeds_in_the_drain(cluster):
     """Before Python 3.13, a failed TaskGroup leaves its task's count of cancellations raised."""
     began = asyncio.Event()
