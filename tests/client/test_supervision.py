@@ -275,6 +275,30 @@ async def test_a_thread_that_an_earlier_block_has_abandoned_does_not_undo_jobs(c
 
 
 @in_virtual_time
+async def test_closing_cancels_a_block_that_has_outlived_a_leaders_cleanup(cluster):
+    began, tasks = asyncio.Event(), []
+
+    async def refresh():
+        async with Lock(client, "/inner"):
+            await asyncio.sleep(10)
+
+    async def work(_):
+        try:
+            began.set()
+            await asyncio.Event().wait()
+        finally:
+            tasks.append(asyncio.create_task(refresh()))
+            await asyncio.sleep(1)
+
+    async with client_of(cluster) as client:
+        task = asyncio.create_task(serve(client, "election", work))
+        await began.wait()
+        task.cancel()
+        await asyncio.wait([task])
+    assert tasks[0].cancelled()
+
+
+@in_virtual_time
 async def test_a_run_that_has_survived_a_cancellation_succeeds_in_the_drain(cluster):
     """Before Python 3.13, a failed TaskGroup leaves its task's count of cancellations raised."""
     began = asyncio.Event()

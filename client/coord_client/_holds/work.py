@@ -210,7 +210,7 @@ class Work:
     is_cancelled_by_recipe: bool = False
     """Whether the recipe has cancelled the task that runs this supervised work."""
     is_cleanup: bool = False
-    """Whether an enclosing recipe had already cancelled its function when this work began."""
+    """Whether this work began in the cleanup of a function that a recipe is still waiting for."""
     cancellations: int = 0
     """The owner task's ``cancelling()`` count when the work began. The task may have ignored those
     cancellations, so ``is_cancelled`` counts only later ones while the task runs."""
@@ -270,6 +270,10 @@ class Work:
             return False
         is_drained = self.is_draining and not self.is_held  # A drain puts the cancellation off.
         return is_drained or task.cancelled() or task.cancelling() > self.cancellations
+
+    @property
+    def is_in_cancelled_function(self) -> bool:
+        return any(it.is_cancelled_by_recipe and it.owner for it in self.supervisors)
 
     def note_cancellation(self) -> bool:
         """Update ``cancelled_at``, and return ``is_cancelled``."""
@@ -496,7 +500,7 @@ class WorkTable:
         work.supervisors = tuple(
             it for it in _enclosing.get() if it.is_supervised and it is not work
         )
-        work.is_cleanup = any(it.is_cancelled_by_recipe and it.owner for it in work.supervisors)
+        work.is_cleanup = work.is_in_cancelled_function
         self._holds[work] = hold
         if self.is_stopping and owner is not self._stopper:
             # The older holds were told to stop, but the owner might check only this new hold.
@@ -550,8 +554,7 @@ class WorkTable:
         """
         if not work.note_cancellation():
             return False
-        by_recipe = (it.is_cancelled_by_recipe and it.owner is not None for it in work.supervisors)
-        if self.has_signal() or is_ended_by_ctrl_c() or any(by_recipe):
+        if self.has_signal() or is_ended_by_ctrl_c() or work.is_in_cancelled_function:
             return True
         # From AnyIO 4.17, a cancelled task waits for its thread.
         owners = (it.owner for it in _enclosing.get())
@@ -797,6 +800,7 @@ class WorkTable:
         is_late = waited_s >= min(_NOTICE_S, self.stop_timeout_s / 2)
         for work in self._counted():
             # A recipe cancels its own work, and a second cancellation would end the cleanup.
+            work.is_cleanup &= work.is_in_cancelled_function
             is_stopping = work.is_left or work.is_cancelled or work.is_cleanup
             is_noticed = is_late or (self._is_interrupted and not work.supervisors)
             if not self.is_at_work(work):
