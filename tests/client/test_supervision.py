@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import gc
 import logging
+import signal
 import threading
+import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
@@ -296,6 +298,26 @@ async def test_closing_cancels_a_block_that_has_outlived_a_leaders_cleanup(clust
         task.cancel()
         await asyncio.wait([task])
     assert tasks[0].cancelled()
+
+
+@pytest.mark.slow
+def test_a_leader_that_blocks_the_event_loop_sees_ctrl_c(monkeypatch):
+    is_lost = []
+
+    async def work(hold):
+        signal.raise_signal(signal.SIGINT)
+        while hold.is_held:
+            time.sleep(0.01)  # noqa: ASYNC251
+        is_lost.append(hold.is_lost)
+
+    async def main():
+        async with Client(cluster.hosts) as client:
+            await serve(client, "election", work)
+
+    monkeypatch.undo()  # A real cluster needs the real time of day.
+    with Cluster(1) as cluster, pytest.raises(KeyboardInterrupt):
+        asyncio.run(main())
+    assert is_lost == [False]
 
 
 @in_virtual_time

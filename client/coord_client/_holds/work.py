@@ -282,8 +282,8 @@ class Work:
         return is_cancelled
 
     def note_stop_seen(self) -> None:
-        """Record that the caller has learnt of the request to stop this work. A job or run in which
-        that happens may end early too, unless it has made the request itself."""
+        """Record that the caller has learnt that this work must stop. A job or run in which that
+        happens may end early too, unless it has made the request itself."""
         self.is_seen_by_stranger |= bool(self.owner) and not (running_loop() or _enclosing.get())
         for it in (*self.supervisors, *_enclosing.get()):
             if it.drain and (it.drain.has_begun or (self.owner and self in it.drain.around)):
@@ -497,9 +497,8 @@ class WorkTable:
         if work.is_block and (is_under_run or owner is threading.main_thread()):
             # If a signal ends the block, calls that were already running must not keep the hold.
             work.older |= running_calls()
-        work.supervisors = tuple(
-            it for it in _enclosing.get() if it.is_supervised and it is not work
-        )
+        enclosing = _enclosing.get()
+        work.supervisors = tuple(it for it in enclosing if it.is_supervised and it is not work)
         work.is_cleanup = work.is_in_cancelled_function
         self._holds[work] = hold
         if self.is_stopping and owner is not self._stopper:
@@ -508,7 +507,7 @@ class WorkTable:
         self._signal_check = signal_check.get(self._signal_check)
         if calling_thread.get() is None:
             observe_calls(_call_observers)
-        if work not in (enclosing := _enclosing.get()):
+        if work not in enclosing:
             old, recent = enclosing[:-_INHERITED_MAX], enclosing[-_INHERITED_MAX:]
             kept = (*(each for each in old if each.is_block), *recent, work)
             _enclosing.set(tuple(each for each in kept if each.owner is not None))
@@ -554,12 +553,14 @@ class WorkTable:
         """
         if not work.note_cancellation():
             return False
+        is_recent = time.monotonic() < work.cancelled_at + _NOTICE_S
+        if is_recent and work.stop_task and running_loop():
+            return False  # Unless the loop is blocked, the recipe tells and cancels its task.
         if self.has_signal() or is_ended_by_ctrl_c() or work.is_in_cancelled_function:
             return True
         # From AnyIO 4.17, a cancelled task waits for its thread.
         owners = (it.owner for it in _enclosing.get())
-        is_awaited = is_anyio(threading.current_thread()) and work.owner in owners
-        if not is_awaited or time.monotonic() < work.cancelled_at + _NOTICE_S:
+        if is_recent or not (is_anyio(threading.current_thread()) and work.owner in owners):
             return False
         work.has_seen_stop = True  # Before the warning, because a log handler may ask too.
         text = "stopping the work for %s, because its task has stayed cancelled for %g s"
