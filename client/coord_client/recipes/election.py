@@ -255,18 +255,20 @@ class Candidacy:
         self._attempts = 1  # A long wait must not lengthen the pause before the takeover.
         return None
 
-    @contextlib.contextmanager
-    def term(self, leadership: Hold) -> Iterator[None]:
+    def term(self, leadership: Hold) -> contextlib.ExitStack:
         """Wrap one term of the leader's work, and choose the next pause. Any thread may use this.
 
         An Exception from the work is swallowed and logged, because it would go unseen if
         it ended a background task.
         """
-        began_ms, failure = self._client.clock_ms(), None
-        try:
-            yield
-        except Exception as error:  # noqa: BLE001
-            failure = error
+        # On Python 3.12, a generator would keep the error and its variables in a reference cycle.
+        stack, began_ms = contextlib.ExitStack(), self._client.clock_ms()
+        stack.push(lambda _kind, error, _trace: self._end_term(leadership, began_ms, error))
+        return stack
+
+    def _end_term(self, leadership: Hold, began_ms: int, failure: BaseException | None) -> bool:
+        if not isinstance(failure, Exception | None):
+            return False
         lasted_ms = self._client.clock_ms() - began_ms
         if failure is None or lasted_ms >= STEADY_TERM_MS:
             self._failures, self._pause_s = 0, 0.0
@@ -274,7 +276,6 @@ class Candidacy:
             self._attempts = 0
         if failure is not None:
             self._failed(failure, leadership)
-            del failure  # A reference cycle would keep the work's variables in memory.
         elif lasted_ms < _AT_ONCE_MS and leadership.is_held and not self._has_returned_at_once:
             self._has_returned_at_once = True
             log.warning(
@@ -282,6 +283,7 @@ class Candidacy:
                 "to stay the leader, keep it running, for example in wait_lost()",
                 self._election,
             )
+        return True
 
     def _failed(self, error: Exception, leadership: Hold) -> None:
         self._failures += 1
