@@ -273,8 +273,8 @@ class SyncWorkQueue(Cancellable):
         as it is after a loss, or ``drain_s`` seconds after a cancellation or a shutdown. Its job is
         then returned. This call waits for all handlers, and acknowledges the job of one that
         finishes without seeing a request to stop. To give up for another reason, such as a lost
-        lock, call ``job.release()``. :meth:`WorkQueue.run_forever` has the details of the drain,
-        and says how jobs are delivered again after a crash.
+        lock or another hold that only a pool's thread checks, call ``job.release()``.
+        :meth:`WorkQueue.run_forever` describes the drain, and the deliveries after a crash.
         """
         check_function("handler", handler)
         threads = WorkThreads(self._client, "coord-job")
