@@ -9,6 +9,7 @@ import pytest
 
 from coord.testing import Cluster
 from coord_client import Client, errors, sync
+from coord_client._network import survey
 from coord_client._network.hosts import Host, join_hosts, shuffled
 from coord_client._network.resolver import Resolver
 from coord_client._network.transport import TcpDialer
@@ -36,8 +37,9 @@ def _names(monkeypatch):
 @pytest.mark.parametrize(
     "hosts", ["all", "a,a,a,b,c", "a,alias,b,c", "a,bc", "a,all", "down,a,b,c"]
 )
-async def test_each_server_gets_the_same_number_of_clients(real, hosts):
+async def test_each_server_gets_the_same_number_of_clients(real, hosts, monkeypatch):
     """The six clients' random numbers are evenly spaced, so the shares are exact."""
+    monkeypatch.setattr(survey, "GRACE_S", 10)  # A server that answers late gets no share.
 
     class Dialer(TcpDialer):
         async def _connect(self, address, host, link):
