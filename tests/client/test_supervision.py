@@ -213,6 +213,33 @@ async def test_a_worker_that_has_outlived_a_locks_block_drains(cluster):
     assert await counts_as_done(cluster, "queue")
 
 
+@pytest.mark.parametrize("recipe", DRAINING)
+@pytest.mark.parametrize("how", ["cancelled", "lost", "ended before the work"])
+@in_virtual_time
+async def test_a_block_that_does_not_await_its_recipe_ends_the_drain(cluster, recipe, how):
+    """A cancelled ``asyncio.gather`` does not await it either, once another child has ended."""
+    began = asyncio.Event()
+
+    async def work(_):
+        began.set()
+        await asyncio.sleep(2)
+
+    async with client_of(cluster) as client:
+        async with Lock(client, "/lock") as hold:
+            task = asyncio.create_task(serve(client, recipe, work, 60))
+            if how != "ended before the work":
+                await began.wait()
+                if how == "lost":
+                    cluster.remove(hold.path)
+                    await hold.wait_lost()
+                task.cancel()
+        if how == "ended before the work":
+            await began.wait()
+            task.cancel()
+        await asyncio.wait([task])
+    assert await counts_as_done(cluster, recipe) == (how == "ended before the work")
+
+
 @in_virtual_time
 async def test_a_leader_that_polls_its_hold_saves_its_checkpoint_after_a_signal(cluster):
     began = asyncio.Event()

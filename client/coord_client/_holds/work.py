@@ -161,10 +161,13 @@ class Drain:
     """The time for which a stopping recipe lets a job or run go on."""
 
     around: set[Work]
-    """The work inside which the recipe was started."""
+    """The work inside which the recipe was started, unless it was left before the job began."""
     has_begun: bool = False
     has_stopped_part: bool = False
     """Whether a hold inside the work has been told to stop since the drain began."""
+
+    def __post_init__(self) -> None:
+        self.around = {it for it in self.around if not it.is_left}
 
     @property
     def is_cut_short(self) -> bool:
