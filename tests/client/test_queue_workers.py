@@ -286,14 +286,14 @@ async def test_the_wait_for_an_ack_ends_after_a_stop_or_a_loss(cluster, caplog, 
         await queue.put(b"")
         async with running(queue, handler) as task:
             await asyncio.sleep(12)
-            assert "is done, but" not in caplog.text
+            assert "has ended, but" not in caplog.text
             async with asyncio.timeout(limit_s + 0.1):
                 if how == "loss":
                     await asyncio.sleep(limit_s)
                 else:
                     await client.close() if how == "close" else task.cancel()
                     await asyncio.wait([task])
-            assert "is done, but may be delivered again" in caplog.text
+            assert "has ended, but may be delivered again" in caplog.text
     assert "drain_s" not in caplog.text
 
 
@@ -403,7 +403,7 @@ async def test_a_failed_ack_is_logged(cluster, caplog):
         item = await queue.put(b"")
         async with running(queue, handler):
             await asyncio.sleep(1)
-    assert f"job {item} is done, but may be delivered again" in caplog.text
+    assert f"job {item} has ended, but may be delivered again" in caplog.text
 
 
 @in_virtual_time

@@ -170,7 +170,7 @@ class QueueWorkers:
         # A loss has its own warning, and a stopped job's block ends with GuardError.
         is_stopped = job.is_revoked and isinstance(error, GuardError)
         if has_returned and not is_stopped:
-            text = "%r: job %s is done, but may be delivered again, because its ack failed: %s"
+            text = "%r: job %s has ended, but may be delivered again, because its ack failed: %s"
             log.warning(text, self._queue, job.id, error)
         elif not (is_ours and (is_stopped or job.is_lost or self._client.is_closing())):
             text, trace = "%r: job %s failed in attempt %d: %r", not is_ours and error
