@@ -89,7 +89,9 @@ def take(tab, cluster, client, directory):
         page.screenshot(path=directory / f"page-{name}.png")
 
     tab.open("#/services")
-    save("services", "nightly-report")
+    page.get_by_text("nightly-report").first.wait_for()
+    page.get_by_text("scanning the tree").first.wait_for(state="hidden")
+    save("services", "nightly-report", height=740)
     tab.open("#/tree/app/database")
     page.get_by_role("button", name="Sign in", exact=True).click()
     page.get_by_label("User").fill("admin")
