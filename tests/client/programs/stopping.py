@@ -20,6 +20,7 @@ import inspect
 import os
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import coord_client as aio
@@ -31,6 +32,7 @@ if "stop_timeout_s" in inspect.signature(aio.connect).parameters:
     OPTIONS["stop_timeout_s"] = 0.3
 signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job inherits SIG_IGN.
 stop, began, pool = threading.Event(), threading.Event(), ThreadPoolExecutor()
+local = threading.local()
 
 
 def ready():
@@ -317,10 +319,15 @@ def sigterm_wait_for_a_backlog():
 
 
 def sigterm_thread_ends_without_release():
-    """Its end was taken for that of a daemon thread's time, so the session was left to expire."""
+    """The exit waits for it and closes the session, even while its local data is being freed."""
     client = sync.connect(HOSTS, **OPTIONS).start()
 
+    class Connection:
+        def __del__(self):
+            time.sleep(0.3)
+
     def work():
+        local.connection = Connection()
         client.lock(PATH).acquire().__enter__()
         ready()
         poll_state(client)
