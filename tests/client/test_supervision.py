@@ -8,7 +8,6 @@ import gc
 import logging
 import signal
 import threading
-import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
@@ -333,8 +332,7 @@ def test_a_leader_that_blocks_the_event_loop_sees_ctrl_c(monkeypatch):
 
     async def work(hold):
         signal.raise_signal(signal.SIGINT)
-        while hold.is_held:
-            time.sleep(0.01)  # noqa: ASYNC251
+        wait_until(lambda: not hold.is_held)
         is_lost.append(hold.is_lost)
 
     async def main():

@@ -20,7 +20,6 @@ import inspect
 import os
 import signal
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import coord_client as aio
@@ -324,7 +323,7 @@ def sigterm_thread_ends_without_release():
 
     class Connection:
         def __del__(self):
-            time.sleep(0.3)
+            stop.wait(0.3)
 
     def work():
         local.connection = Connection()
