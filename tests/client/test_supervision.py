@@ -240,6 +240,29 @@ async def test_a_block_that_does_not_await_its_recipe_ends_the_drain(cluster, re
 
 
 @in_virtual_time
+async def test_a_job_drains_if_an_earlier_block_has_released_its_lost_hold(cluster):
+    began = asyncio.Event()
+
+    async def work(_):
+        began.set()
+        await asyncio.sleep(2)
+
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/r")
+        async with Lock(client, "/lock") as hold:
+            task = asyncio.create_task(queue.run_forever(work, drain_s=60))
+            await asyncio.sleep(1)
+            cluster.remove(hold.path)
+            await hold.wait_lost()
+            await hold.release()
+        await queue.put(b"")
+        await began.wait()
+        task.cancel()
+        await asyncio.wait([task])
+    assert await counts_as_done(cluster, "queue")
+
+
+@in_virtual_time
 async def test_a_leader_that_polls_its_hold_saves_its_checkpoint_after_a_signal(cluster):
     began = asyncio.Event()
 
