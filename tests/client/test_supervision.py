@@ -508,3 +508,30 @@ def test_a_blocking_drain_ends_when_the_lock_around_the_recipe_is_lost(client):
         client.delete("/lock/holder")
         serving.result(HANG_AFTER_S)
     assert queue.size() == 1
+
+
+@pytest.mark.slow
+def test_closing_waits_for_a_block_that_ends_with_its_threads_local_data(client):
+    local, began, was_kept = threading.local(), threading.Event(), []
+
+    def resource():
+        with client.lock("/lock") as hold:
+            try:
+                yield
+            finally:
+                began.set()
+                wait_until(lambda: not hold.is_held)
+                hold_ended.wait(0.5)
+                was_kept.append(not hold_ended.is_set())
+
+    def work():
+        local.resource = resource()
+        next(local.resource)
+
+    hold_ended = threading.Event()
+    (thread := threading.Thread(target=work)).start()
+    assert began.wait(HANG_AFTER_S)
+    client.close()
+    hold_ended.set()
+    thread.join(HANG_AFTER_S)
+    assert was_kept == [True]

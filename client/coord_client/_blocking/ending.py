@@ -12,6 +12,7 @@ from coord_client._blocking.loop_thread import Background, on_new_thread
 from coord_client._holds import processes
 from coord_client._holds.work import POLL_S, Work
 from coord_client._runtime.log import log
+from coord_client._runtime.threads import green_library
 
 
 class Ending:
@@ -115,6 +116,13 @@ class Ending:
         waits for an owner that is a non-daemon thread. Python does that itself, but before
         3.13 it skips a thread whose ``join`` was interrupted by a signal.
         """
-        if work.thread in processes.other_threads() or not self._work.is_at_work(work):
+        if work.thread in processes.other_threads() or _is_ending(work.thread):
             return True
-        return work.release is not None
+        return not self._work.is_at_work(work) or work.release is not None
+
+
+def _is_ending(thread: threading.Thread | None) -> bool:
+    """Whether a non-daemon thread is freeing its local data. Python no longer lists it then."""
+    if thread is None or green_library():
+        return False
+    return not thread.daemon and thread not in threading.enumerate() and thread.is_alive()

@@ -65,7 +65,6 @@ from coord_client._holds.executors import (
 )
 from coord_client._runtime.log import log
 from coord_client._runtime.loops import is_ended_by_ctrl_c, running_loop
-from coord_client._runtime.threads import green_library
 
 T = TypeVar("T")
 Owner = asyncio.Task[Any] | threading.Thread | None
@@ -925,11 +924,11 @@ def _is_alive(thread: threading.Thread, is_block: bool) -> bool:
     """Whether a thread is running. Python has no single reliable test for this.
 
     Before 3.13, a signal that interrupts ``join`` can make ``is_alive`` permanently False. For an
-    ended greenlet, or a thread that is freeing its local data, it can stay True. ``live_threads``
-    includes the main thread after its end, and omits the greenlets of eventlet.
+    ended greenlet, ``is_alive`` can stay True. ``live_threads`` includes the main thread after its
+    end, and omits the greenlets of eventlet.
     """
     if thread is threading.main_thread():
         return thread.is_alive()
     with contextlib.suppress(RuntimeError):  # Raised by an ended greenlet's dummy thread.
-        return thread in live_threads() or bool(is_block and green_library() and thread.is_alive())
+        return thread in live_threads() or (is_block and thread.is_alive())
     return False
