@@ -306,6 +306,72 @@ async def test_a_handler_that_sees_the_leadership_lost_does_not_complete_its_job
     assert not await counts_as_done(cluster, "queue")
 
 
+@pytest.mark.parametrize("how", ["left", "left early", "released", "lost", "revoked"])
+@pytest.mark.parametrize("reply", ["return", "raise"])
+@in_virtual_time
+async def test_a_worker_stops_once_a_handler_has_seen_the_lock_around_it_end(cluster, how, reply):
+    """Each later handler would end early too, so the whole backlog is at stake."""
+    jobs = []
+
+    async def work(job):
+        jobs.append(job.id)
+        await hold.wait_lost()
+        if reply == "raise":
+            raise ValueError
+
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/r", max_attempts=1)
+        await queue.put_all([b""] * 5, delay_s=2 if how == "left early" else 0)
+        async with Lock(client, "/lock") as hold:
+            task = asyncio.create_task(queue.run_forever(work))
+            await asyncio.sleep(1)
+            if how == "released":
+                await hold.release()
+                task.cancel()
+            elif not how.startswith("left"):
+                cluster.remove(hold.path) if how == "lost" else hold.revoke()
+                await asyncio.wait([task], timeout=10)
+        assert (await asyncio.wait([task], timeout=10))[0]
+        assert task.cancelled() or task.result() is None
+    async with client_of(cluster) as client:
+        queue = WorkQueue(client, "/r", max_attempts=1)
+        assert (len(jobs), await queue.size(), (await queue.get(5)).attempt) == (1, 5, 1)
+
+
+@in_virtual_time
+async def test_a_run_that_has_seen_the_lock_around_its_scheduler_lost_is_stopped(cluster):
+    async def work(_):
+        cluster.remove(hold.path)
+        await hold.wait_lost()
+
+    async with client_of(cluster) as client, Lock(client, "/lock") as hold:
+        scheduler = Scheduler(client, "/r", every_s=60)
+        task = asyncio.create_task(scheduler.run_forever(work))
+        await hold.wait_lost()
+        await asyncio.sleep(1)
+        (run,) = await scheduler.history()
+    await task
+    assert (run.status, run.detail) == ("stopped", "it saw a hold around the scheduler end")
+
+
+@pytest.mark.parametrize("handler", ["ignores it", "acknowledges"])
+@in_virtual_time
+async def test_a_worker_can_go_on_without_the_lock_around_it(cluster, handler):
+    async def work(job):
+        if handler == "acknowledges" and not hold.is_held:
+            await job.ack()
+
+    async with client_of(cluster) as client, Lock(client, "/lock") as hold:
+        queue = WorkQueue(client, "/r")
+        task = asyncio.create_task(queue.run_forever(work))
+        cluster.remove(hold.path)
+        await hold.wait_lost()
+        await queue.put_all([b""] * 5)
+        await asyncio.sleep(2)
+        assert (await queue.size(), task.done()) == (0, False)
+    await task
+
+
 @in_virtual_time
 async def test_a_thread_that_an_earlier_block_has_abandoned_does_not_undo_jobs(cluster):
     began, may_end, loop = threading.Event(), threading.Event(), asyncio.get_running_loop()
@@ -508,6 +574,27 @@ def test_a_blocking_drain_ends_when_the_lock_around_the_recipe_is_lost(client):
         client.delete("/lock/holder")
         serving.result(HANG_AFTER_S)
     assert queue.size() == 1
+
+
+@pytest.mark.slow
+def test_a_blocking_worker_lets_its_partition_move_once_a_handler_has_seen_that(client):
+    queue, jobs = client.work_queue("/q"), []
+    partitioner = client.partitioner("/r", ["p"], "me")
+
+    def consume(partition):
+        queue.run_forever(lambda job: (jobs.append(job.id), partition.wait_lost()))
+
+    queue.put_all([b""] * 5)
+    with ThreadPoolExecutor() as pool:
+        serving = pool.submit(partitioner.run_forever, consume)
+        try:
+            wait_until(lambda: jobs)
+            partitioner.set_partitions([])
+            wait_until(lambda: len(jobs) > 1 or not client.children("/r/owners"))
+            assert (len(jobs), queue.size()) == (1, 5)
+        finally:
+            client.close()
+        serving.result(HANG_AFTER_S)
 
 
 @pytest.mark.slow

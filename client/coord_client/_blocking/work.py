@@ -272,9 +272,9 @@ class SyncWorkQueue(Cancellable):
         A thread cannot be cancelled, so a long handler must return once ``job.is_held`` is False,
         as it is after a loss, or ``drain_s`` seconds after a cancellation or a shutdown. Its job is
         then returned. This call waits for all handlers, and acknowledges the job of one that
-        finishes without seeing a request to stop. To give up for another reason, such as a lost
-        lock or another hold that only a pool's thread checks, call ``job.release()``.
-        :meth:`WorkQueue.run_forever` describes the drain, and the deliveries after a crash.
+        finishes without seeing a request to stop. To give up for another reason, such as a hold
+        that only a pool's thread checks, call ``job.release()``. :meth:`WorkQueue.run_forever`
+        describes the drain, the end of a hold around this call, and the deliveries after a crash.
         """
         check_function("handler", handler)
         threads = WorkThreads(self._client, "coord-job")

@@ -161,17 +161,24 @@ class Drain:
     """The time for which a stopping recipe lets a job or run go on."""
 
     around: set[Work]
-    """The work inside which the recipe was started, unless it was left before the job began."""
+    """The work inside which the recipe was started."""
     has_begun: bool = False
     has_stopped_part: bool = False
     """Whether a hold inside the work has been told to stop since the drain began."""
+    has_seen_end: bool = False
+    """Whether the work has found ``is_held`` False on a hold around the recipe."""
 
     def __post_init__(self) -> None:
-        self.around = {it for it in self.around if not it.is_left}
+        self._open = {it for it in self.around if not it.is_left}
 
     @property
     def is_cut_short(self) -> bool:
-        return self.has_stopped_part or (self.has_begun and any(w.ends_drains for w in self.around))
+        return self.has_stopped_part or (self.has_begun and any(w.ends_drains for w in self._open))
+
+    @property
+    def may_have_seen_end(self) -> bool:
+        """Like ``has_seen_end``, but also True if an unknown thread has seen a request to stop."""
+        return self.has_seen_end or any(it.is_seen_by_stranger for it in self._open)
 
 
 @dataclass(eq=False, repr=False, slots=True, weakref_slot=True)
@@ -284,12 +291,15 @@ class Work:
         self.cancelled_at = min(self.cancelled_at, time.monotonic()) if is_cancelled else math.inf
         return is_cancelled
 
-    def note_stop_seen(self) -> None:
-        """Record that the caller has learnt that this work must stop. A job or run in which that
-        happens may end early too, unless it has made the request itself."""
-        self.is_seen_by_stranger |= bool(self.owner) and not (running_loop() or _enclosing.get())
+    def note_stop_seen(self, *, is_request: bool) -> None:
+        """Record that the caller has found ``is_held`` False, because of a request to stop or the
+        hold's end. A job or run in which that happens may end early too, unless it is the cause."""
+        if is_request and self.owner and not (running_loop() or _enclosing.get()):
+            self.is_seen_by_stranger = True
         for it in (*self.supervisors, *_enclosing.get()):
-            if it.drain and (it.drain.has_begun or (self.owner and self in it.drain.around)):
+            if it.drain and self in it.drain.around:
+                it.has_seen_stop = it.drain.has_seen_end = True
+            elif is_request and it.is_draining:
                 it.has_seen_stop = True
 
     @property

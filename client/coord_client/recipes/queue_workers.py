@@ -51,6 +51,7 @@ class QueueWorkers:
         self._drain_s = checked_seconds("drain_s", drain_s, 0)
         self._running: dict[asyncio.Task[None], Job] = {}
         self._has_waiter = self._has_warned = False
+        self._stopped = asyncio.Event()
         self._gate = gate_of(client)
         self._parked = 0
         self._wakeups = asyncio.Semaphore(0)
@@ -58,13 +59,16 @@ class QueueWorkers:
     async def run(self) -> None:
         """Run until cancelled or the client closes, and then let the running jobs drain.
 
+        Also stop once a job is returned because its handler has seen a hold around this call end.
+        Every later handler would see the same, so no job could be acknowledged again.
+
         If a rejected credential closed the client, raise that error.
         """
-        is_stopped, around = asyncio.Event(), self._client.work.around_caller()
+        around = self._client.work.around_caller()
         async with self._client.work.recipe() as track:
-            with self._client.work.service(is_stopped.set):
+            with self._client.work.service(self._stopped.set):
                 workers = (self._serve(track, around, n > 0) for n in range(self._concurrency))
-                await first_of(*workers, is_stopped.wait(), self._drain_once_cancelled())
+                await first_of(*workers, self._stopped.wait(), self._drain_once_cancelled())
         if self._client.failure is not None:
             raise self._client.failure
 
@@ -149,7 +153,10 @@ class QueueWorkers:
             # The job's own work ends with its ack, after which a handler may go on.
             with self._client.work.supervising(block, job):
                 async with job:
-                    await self._handle(job)
+                    try:
+                        await self._handle(job)
+                    finally:
+                        self._stop_if_outlived(job)
                     has_returned = True
         except WrongFunctionError:
             raise  # Every job would fail, perhaps after its work has been done.
@@ -157,6 +164,15 @@ class QueueWorkers:
             self._report(job, error, has_returned=has_returned)
         finally:
             self._warn_if_stopped(job)
+
+    def _stop_if_outlived(self, job: Job) -> None:
+        it = job.work.drain
+        if it and it.may_have_seen_end and not (job.is_settled or it.has_begun):
+            if not self._stopped.is_set():
+                text = "%r: run_forever stops, because job %s has seen a hold around that call end"
+                log.warning(text, self._queue, job.id)
+            self._has_warned = True  # The drain that follows is not the reason.
+            self._stopped.set()
 
     def _warn_if_stopped(self, job: Job) -> None:
         is_stopped = job.work.is_draining and job.work.has_seen_stop and not job.is_lost

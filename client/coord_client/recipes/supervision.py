@@ -53,7 +53,7 @@ async def supervise(work: Callable[[H], Awaitable[object]], hold: H, absorbs: Ab
         await asyncio.wait([task, told], return_when=asyncio.FIRST_COMPLETED)
         is_stopping = not task.done() or state.is_cancelled_by_recipe
         if (it := state.drain) is not None:  # Work that has returned may have done so early.
-            is_stopping |= it.is_cut_short or any(w.is_seen_by_stranger for w in it.around)
+            is_stopping |= it.is_cut_short or it.may_have_seen_end
     finally:
         if is_stopping:
             hold.tell_to_stop()

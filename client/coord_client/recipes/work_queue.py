@@ -174,8 +174,12 @@ class WorkQueue:
         If a job is lost, ``is_held`` turns False and its handler is cancelled. At a shutdown, the
         call claims no more jobs, and does the same to the handlers that outlast ``drain_s``. It
         waits for them, and returns their jobs without using up an attempt. It also returns the job
-        of a handler that has seen a request to stop, on its own hold or another, and all jobs once
-        an unknown thread has seen one on a hold around this call.
+        of a handler that has seen a request to stop, on its own hold or another.
+
+        A handler may also find ``is_held`` False on a hold inside which this call began, such as a
+        lost lock. Its job is then returned, and this call ends as at a shutdown, unless the handler
+        calls ``ack``, ``retry`` or ``release``. The same applies to all jobs once an unknown thread
+        has seen a request to stop on such a hold.
 
         A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
         third or a later one, or its last, is then a *suspect*. A client runs one suspect at a time
