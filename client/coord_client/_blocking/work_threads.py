@@ -14,7 +14,6 @@ from coord_client._blocking.loop_thread import Background, Worker
 from coord_client._blocking.recipes import for_this_thread
 from coord_client._holds.work import finish
 from coord_client._session.operations import OperationCancelledError
-from coord_client._session.session import ConnectionState
 from coord_client.recipes.mistakes import call_work
 
 H = TypeVar("H")
@@ -39,16 +38,9 @@ class WorkThreads:
         """Run ``work(hold)`` on a thread. Wait even if cancelled, until the client closes."""
         worker = self._idle.pop() if self._idle else Worker(self.name)
         finished = worker.run(partial(self._call, work, hold))
-
-        def on_state(state: ConnectionState) -> None:
-            if state is ConnectionState.CLOSED:
-                finished.cancel()  # noqa: F821  # It is deleted only after the last call.
-
-        stop_listening = self._client.on_state(on_state)
         try:
-            await finish(asyncio.create_task(asyncio.wait([finished])))
+            await finish(self._client.spawn(asyncio.wait([finished]), "coord-thread-wait"))
         finally:
-            stop_listening()
             # If the future was cancelled, the thread may have died, so do not reuse it.
             if self._is_closed or not finished.done() or finished.cancelled():
                 worker.stop()

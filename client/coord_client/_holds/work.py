@@ -45,7 +45,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from coord.model.errors import ConnectionLostError, MisuseError
@@ -261,6 +261,8 @@ class Work:
     ended it."""
     calls: set[ExecutorCall] = field(default_factory=set)
     release: asyncio.Task[None] | None = None
+    give_up: Callable[[], Awaitable[None]] | None = None
+    """Prepares an unreleased hold for the end of its session in a shutdown."""
     _callbacks: list[Callable[[], object]] = field(default_factory=list)
 
     @property
@@ -422,14 +424,6 @@ class Waits:
                 limit.reschedule(0)
 
 
-class Stoppable(Protocol):
-    def tell_to_stop(self) -> None:
-        """Tell the work to stop by revoking its hold."""
-
-    async def give_up(self, *, is_shutdown: bool) -> None:
-        """Prepare an unreleased hold for the end of its session."""
-
-
 class WorkTable:
     """The work under all holds of one client."""
 
@@ -437,7 +431,8 @@ class WorkTable:
         self.stop_timeout_s: Final = stop_timeout_s
         self.waits: Final = Waits()
         self.cleanups: Final = Cleanups()
-        self._holds: dict[Work, Stoppable] = {}
+        self._holds: dict[Work, Callable[[], None]] = {}
+        """Maps the work to the function that tells it to stop."""
         self._deadlines: dict[Work, float] = {}
         self._outlasting: Final = Work()
         """Collects the executor calls that have outlasted their holds."""
@@ -501,7 +496,7 @@ class WorkTable:
             work.is_interrupted &= work.owner is not owner
         return await self.waits.run(start, must_end)
 
-    def adopt(self, work: Work, hold: Stoppable) -> None:
+    def adopt(self, work: Work, tell_to_stop: Callable[[], None]) -> None:
         work.owner = owner = _current_owner()
         work.is_inside = _client_block.get() >= self._block
         work.cancellations = owner.cancelling() if isinstance(owner, asyncio.Task) else 0
@@ -513,10 +508,10 @@ class WorkTable:
         enclosing = _enclosing.get()
         work.supervisors = tuple(it for it in enclosing if it.is_supervised and it is not work)
         work.is_cleanup = work.is_in_cancelled_function
-        self._holds[work] = hold
+        self._holds[work] = tell_to_stop
         if self.is_stopping and owner is not self._stopper:
             # The older holds were told to stop, but the owner might check only this new hold.
-            self._ask_to_stop(work, hold)
+            self._ask_to_stop(work, tell_to_stop)
         self._signal_check = signal_check.get(self._signal_check)
         if calling_thread.get() is None:
             observe_calls(_call_observers)
@@ -526,10 +521,10 @@ class WorkTable:
             _enclosing.set(tuple(each for each in kept if each.owner is not None))
 
     @contextlib.contextmanager
-    def supervising(self, work: Work, hold: Stoppable) -> Iterator[None]:
-        """Register a recipe's block, so that a shutdown tells ``hold`` and waits for the block."""
+    def supervising(self, work: Work, tell_to_stop: Callable[[], None]) -> Iterator[None]:
+        """Register a recipe's block, so that a shutdown tells it to stop and waits for it."""
         work.is_block = work.is_supervised = True
-        self.adopt(work, hold)
+        self.adopt(work, tell_to_stop)
         try:
             yield
         finally:
@@ -664,6 +659,7 @@ class WorkTable:
             self._deadlines.pop(work, None)
             work.owner, work.parts, work.supervisors, work.is_seen_by_stranger = None, (), (), False
             work.older.clear()
+            work.give_up = None  # Contexts keep the work, and must not keep its job's data.
 
     def _stays(self, work: Work) -> bool:
         """Whether abandoned work seems part of a shutdown, and so keeps its hold past its deadline.
@@ -756,14 +752,14 @@ class WorkTable:
             for cancel in self._services.copy():
                 cancel()
             # Work precedes the holds inside it, so its drain begins before they are told to stop.
-            for work, hold in list(self._holds.items()):
-                self._ask_to_stop(work, hold)
+            for work, tell_to_stop in list(self._holds.items()):
+                self._ask_to_stop(work, tell_to_stop)
 
-    def _ask_to_stop(self, work: Work, hold: Stoppable) -> None:
+    def _ask_to_stop(self, work: Work, tell_to_stop: Callable[[], None]) -> None:
         if work.drain is not None:
             work.drain.has_begun = True
         else:
-            hold.tell_to_stop()
+            tell_to_stop()
 
     def begin_close(self, stopper: Owner, error: BaseException | None, *, is_exit: bool) -> None:
         """Tell all work to stop, as the first step of closing the client."""
@@ -787,7 +783,7 @@ class WorkTable:
             work.is_partly_lost = any(it.is_lost for it in work.parts)
         for work in [it for it in self._holds if self._has_lost(it)]:
             owner = work.owner
-            self._holds[work].tell_to_stop()
+            self._holds[work]()
             work.let_go()
             self.remove(work)
             is_plain = not (work.is_supervised or work.is_left)
@@ -899,9 +895,8 @@ class WorkTable:
         self._check_later()
 
     async def give_up(self) -> None:
-        if self.is_closing and (holds := list(self._holds.values())):
-            is_shutdown = self._is_shutdown or self.is_signalled
-            await asyncio.gather(*(hold.give_up(is_shutdown=is_shutdown) for hold in holds))
+        if self.is_closing and (self._is_shutdown or self.is_signalled):
+            await asyncio.gather(*(it.give_up() for it in self._holds if it.give_up))
 
     def pause(self, *, has_loop_ended: bool = False) -> None:
         self._has_loop_ended |= has_loop_ended

@@ -106,6 +106,7 @@ class Job(Hold):
         self._item = item
         self._claimed_at_ms = queue.client.clock_ms()
         self._ending = _Ending.RELEASED
+        self.work.give_up = lambda: release_on_exit(self._client, self._decline())
         self._ack_limit: asyncio.Timeout | None = None
         """The time limit of the block's own ack, while that ack is waiting."""
         self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
@@ -211,14 +212,6 @@ class Job(Hold):
         if self.work.has_seen_stop and self._ending is _Ending.RELEASED:
             self._note(_Ending.INTERRUPTED)
         await super().release(timeout_s)
-
-    async def give_up(self, *, is_shutdown: bool) -> None:
-        """In a shutdown, return the item without counting the attempt.
-
-        :meta private:
-        """
-        if is_shutdown:
-            await release_on_exit(self._client, self._decline())
 
     def note_exit(self, error: SystemExit) -> None:
         """Count the attempt if its handler fails with ``sys.exit``, although a shutdown follows.

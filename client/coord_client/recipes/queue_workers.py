@@ -99,8 +99,8 @@ class QueueWorkers:
 
     def _forget(self, task: asyncio.Task[None]) -> None:
         mark_retrieved(task)
-        if not (job := self._running.pop(task)).work.is_block:  # A shutdown came before its start.
-            job.release_soon()
+        if not (job := self._running.pop(task)).work.is_block and task.cancelled():
+            job.release_soon()  # The program has cancelled all tasks before this one's start.
 
     async def _drain_once_cancelled(self) -> None:
         try:
@@ -146,12 +146,13 @@ class QueueWorkers:
     async def _settle(self, job: Job) -> None:
         """Handle the job in its block, and log an Exception from either."""
         if self._client.is_closing() or job.is_revoked or job.work.is_draining:
+            job.release_soon()  # Now, because the close could overtake the task's callbacks.
             return
         has_returned, block = False, Work()
         job.work.is_supervised, block.drain = True, job.work.drain
         try:
             # The job's own work ends with its ack, after which a handler may go on.
-            with self._client.work.supervising(block, job):
+            with self._client.work.supervising(block, job.tell_to_stop):
                 async with job:
                     try:
                         await self._handle(job)

@@ -149,6 +149,7 @@ class Runner:
         self._wanted = settings
         self._woken = asyncio.Event()
         self._stopped = asyncio.Event()
+        """Makes :meth:`run` stop the active runs after ``drain_s`` and return."""
         self._claiming = asyncio.Lock()
         self._executing: dict[int, float] = {}
         """Maps the due time of each run executing here to the delay of its start, in seconds."""
@@ -166,13 +167,6 @@ class Runner:
         self._wanted = new
         self._woken.set()
 
-    def tell_to_stop(self) -> None:
-        """Make :meth:`run` stop the active runs after ``drain_s`` and return."""
-        self._stopped.set()
-
-    async def give_up(self, *, is_shutdown: bool) -> None:
-        """Do nothing: a runner needs no preparation for the end of the session."""
-
     def _adopt(self) -> None:
         """Apply reloaded settings. Called between steps, so that each step sees one schedule."""
         self._woken.clear()
@@ -187,8 +181,8 @@ class Runner:
         paths, path = _paths.setdefault(self._client, set()), self._directory.path
         if path in paths:  # Two runners would delete each other's claims.
             raise MisuseError(f"this client already runs a schedule at {path}")
-        self._around = self._client.work.around_caller()
-        with self._client.work.supervising(Work(), self), contextlib.ExitStack() as stack:
+        self._around = (table := self._client.work).around_caller()
+        with table.supervising(Work(), self._stopped.set), contextlib.ExitStack() as stack:
             paths.add(path)
             stack.callback(paths.remove, path)
             watching = self._client.spawn(self._watch(), "coord-schedule-watch")
@@ -427,7 +421,7 @@ class Runner:
         began, run = self._clock.monotonic(), RunRecord(claim.scheduled, "missed")
         start_by = due_at + settings.max_delay_s
         try:
-            with self._client.work.supervising(hold.work, self):
+            with self._client.work.supervising(hold.work, self._stopped.set):
                 # Limit the wait for the client's caches, because the claim blocks other hosts.
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(start_by - began + _TICK_S):
