@@ -307,7 +307,7 @@ async def test_a_handler_that_sees_the_leadership_lost_does_not_complete_its_job
 
 
 @pytest.mark.parametrize("how", ["left", "left early", "released", "lost", "revoked"])
-@pytest.mark.parametrize("reply", ["return", "raise"])
+@pytest.mark.parametrize("reply", ["return", "raise", "release"])
 @in_virtual_time
 async def test_a_worker_stops_once_a_handler_has_seen_the_lock_around_it_end(cluster, how, reply):
     """Each later handler would end early too, so the whole backlog is at stake."""
@@ -316,8 +316,12 @@ async def test_a_worker_stops_once_a_handler_has_seen_the_lock_around_it_end(clu
     async def work(job):
         jobs.append(job.id)
         await hold.wait_lost()
+        if len(jobs) > 1:
+            await job.ack()  # An endless repetition would keep the virtual clock from advancing.
         if reply == "raise":
             raise ValueError
+        if reply == "release":
+            await job.release()
 
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/r", max_attempts=1)
@@ -336,6 +340,39 @@ async def test_a_worker_stops_once_a_handler_has_seen_the_lock_around_it_end(clu
     async with client_of(cluster) as client:
         queue = WorkQueue(client, "/r", max_attempts=1)
         assert (len(jobs), await queue.size(), (await queue.get(5)).attempt) == (1, 5, 1)
+
+
+@in_virtual_time
+async def test_a_job_is_returned_if_its_executor_call_has_seen_the_lock_around_it_lost(cluster):
+    loop = asyncio.get_running_loop()
+
+    async def work(_):
+        with ThreadPoolExecutor() as pool:  # Leaving it waits, while the virtual clock stands.
+            call = loop.run_in_executor(pool, lambda: hold.is_held)
+        await call
+
+    client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=loop.now_ms)
+    async with client, Lock(client, "/lock") as hold:
+        cluster.remove(hold.path)
+        await hold.wait_lost()
+        await asyncio.wait_for(serve(client, "queue", work), 10)
+    assert not await counts_as_done(cluster, "queue")
+
+
+@in_virtual_time
+async def test_a_scheduler_that_has_outlived_a_locks_block_goes_on(cluster):
+    async def work(_):
+        assert not hold.is_held
+
+    async with client_of(cluster) as client:
+        scheduler = Scheduler(client, "/r", every_s=5)
+        async with Lock(client, "/lock") as hold:
+            task = asyncio.create_task(scheduler.run_forever(work))
+            await asyncio.sleep(0)
+        await asyncio.sleep(12)
+        runs = await scheduler.history()
+    await task
+    assert runs[-1].status == "succeeded"
 
 
 @in_virtual_time

@@ -273,8 +273,10 @@ class SyncWorkQueue(Cancellable):
         as it is after a loss, or ``drain_s`` seconds after a cancellation or a shutdown. Its job is
         then returned. This call waits for all handlers, and acknowledges the job of one that
         finishes without seeing a request to stop. To give up for another reason, such as a hold
-        that only a pool's thread checks, call ``job.release()``. :meth:`WorkQueue.run_forever`
-        describes the drain, the end of a hold around this call, and the deliveries after a crash.
+        of another thread or client, or one that only a pool's thread checks, call
+        ``job.release()``. In a leader's or a partition's function, call :meth:`cancel` from another
+        thread once ``wait_lost`` returns, because an idle queue checks no hold.
+        :meth:`WorkQueue.run_forever` describes the drain, holds around the call, and crashes.
         """
         check_function("handler", handler)
         threads = WorkThreads(self._client, "coord-job")

@@ -100,6 +100,12 @@ def busy_threads() -> Activities:
         return {it: {object()} for it in _program_threads() if not it.daemon or is_anyio(it)}
 
 
+def calling_context() -> Context:
+    """The context of the task whose executor call this thread is running, or an empty one."""
+    caller = _callers.get(threading.current_thread()) if _callers else None
+    return Context() if caller is None else caller.context
+
+
 def sole_caller(thread: threading.Thread) -> Context | None:
     """Return the context of the task whose call ``thread`` is executing, or None if unknown.
 

@@ -56,6 +56,7 @@ from coord_client._holds.executors import (
     abandoned_workers,
     awaited_workers,
     busy_threads,
+    calling_context,
     is_anyio,
     is_main_thread_ending,
     live_threads,
@@ -298,7 +299,7 @@ class Work:
         hold's end. A job or run in which that happens may end early too, unless it is the cause."""
         if is_request and self.owner and not (running_loop() or _enclosing.get()):
             self.is_seen_by_stranger = True
-        for it in (*self.supervisors, *_enclosing.get()):
+        for it in (*self.supervisors, *_enclosing.get(), *calling_context().get(_enclosing, ())):
             if it.drain and self in it.drain.around:
                 it.has_seen_stop = it.drain.has_seen_end = True
             elif is_request and it.is_draining:

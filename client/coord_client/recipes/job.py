@@ -120,6 +120,14 @@ class Job(Hold):
         self.data: Final = item.data
         """The item's content."""
 
+    @property
+    def is_removed(self) -> bool:
+        """Whether :meth:`ack` or :meth:`retry` has removed the item.
+
+        :meta private:
+        """
+        return self._ending is _Ending.REMOVED
+
     async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """Remove the item from the queue. Raises GuardError if the job was already lost.
 
@@ -230,7 +238,7 @@ class Job(Hold):
         await self.release()
 
     async def _release(self) -> None:
-        if self._ending is _Ending.REMOVED:
+        if self.is_removed:
             return
         is_same_session = self._client.session_id == self._session_id
         if self._ending is _Ending.INTERRUPTED and is_same_session:

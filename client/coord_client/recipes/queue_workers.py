@@ -168,9 +168,9 @@ class QueueWorkers:
 
     def _stop_if_outlived(self, job: Job) -> None:
         it = job.work.drain
-        if it and it.may_have_seen_end and not (job.is_settled or it.has_begun):
+        if it and it.may_have_seen_end and not (job.is_removed or it.has_begun):
             if not self._stopped.is_set():
-                text = "%r: run_forever stops, because job %s has seen a hold around that call end"
+                text = "%r: stopping after job %s, because a hold around run_forever is not held"
                 log.warning(text, self._queue, job.id)
             self._has_warned = True  # The drain that follows is not the reason.
             self._stopped.set()
@@ -179,7 +179,7 @@ class QueueWorkers:
         is_stopped = job.work.is_draining and job.work.has_seen_stop and not job.is_lost
         if is_stopped and not self._has_warned:
             self._has_warned = True
-            text = "%r: job %s was stopped; a shutdown lets jobs run for at most drain_s (%g s)"
+            text = "%r: job %s was stopped, as drain_s (%g s) passed or another hold had to end"
             log.warning(text, self._queue, job.id, self._drain_s)
 
     def _report(self, job: Job, error: Exception, *, has_returned: bool) -> None:

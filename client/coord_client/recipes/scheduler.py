@@ -129,6 +129,9 @@ class Scheduler:
         ``work`` is cancelled if its hold is lost. Its exceptions are logged and recorded,
         and the schedule goes on. A run is never retried. Only errors that rule out scheduling are
         raised, such as NoAuthError and ForeignPathError.
+
+        If this is called under a hold, a run that finds that hold lost or told to stop is told to
+        stop too, and counts as ``stopped``.
         """
         check_function("work", work, is_awaited=True)
         await self._dir.client.yield_if_closing()

@@ -176,10 +176,12 @@ class WorkQueue:
         waits for them, and returns their jobs without using up an attempt. It also returns the job
         of a handler that has seen a request to stop, on its own hold or another.
 
-        A handler may also find ``is_held`` False on a hold inside which this call began, such as a
-        lost lock. Its job is then returned, and this call ends as at a shutdown, unless the handler
-        calls ``ack``, ``retry`` or ``release``. The same applies to all jobs once an unknown thread
-        has seen a request to stop on such a hold.
+        A hold is *around* this call if the calling task or thread has it when the call begins. Its
+        loss alone does not end the call. If a handler finds its ``is_held`` False, however, the job
+        is returned and the call ends as at a shutdown, unless the handler calls ``ack`` or
+        ``retry``. Acquire the hold again before the next call. A thread of your own pool counts as
+        the handler only through ``run_in_executor``, or if the hold was told to stop. To give up on
+        any other hold's loss, call ``job.release()``.
 
         A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
         third or a later one, or its last, is then a *suspect*. A client runs one suspect at a time
@@ -198,7 +200,8 @@ class WorkQueue:
             can start.
         :param drain_s: How many seconds a shutdown lets running jobs continue. The drain ends early
             for a job if a lock inside its handler is told to stop, which closing the client does at
-            once, and for all if a hold around this call ends.
+            once, and for all if a hold around this call ends. A handler that checks such a hold
+            gets no drain once that hold is told to stop.
         """
         check_function("handler", handler, is_awaited=True)
 
