@@ -360,7 +360,29 @@ async def test_a_job_is_returned_if_its_executor_call_has_seen_the_lock_around_i
 
 
 @in_virtual_time
-async def test_a_scheduler_that_has_outlived_a_locks_block_goes_on(cluster):
+async def test_a_jobs_executor_call_that_sees_a_stop_does_not_undo_other_jobs(cluster):
+    loop = asyncio.get_running_loop()
+
+    async def work(job):
+        await asyncio.sleep(2)
+        if job.data == b"looks":
+            hold.revoke()
+            with ThreadPoolExecutor() as pool:
+                call = loop.run_in_executor(pool, lambda: hold.is_held)
+            await call
+        await asyncio.sleep(1)
+
+    client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=loop.now_ms)
+    async with client, Lock(client, "/lock") as hold:
+        queue = WorkQueue(client, "/r")
+        await queue.put_all([b"looks", b"", b""])
+        await asyncio.wait_for(queue.run_forever(work, 3), 10)
+        assert await queue.size() == 1
+
+
+@pytest.mark.parametrize(("is_lost", "status"), [(False, "succeeded"), (True, "stopped")])
+@in_virtual_time
+async def test_a_scheduler_outlives_a_locks_block_unless_it_was_lost(cluster, is_lost, status):
     async def work(_):
         assert not hold.is_held
 
@@ -369,10 +391,13 @@ async def test_a_scheduler_that_has_outlived_a_locks_block_goes_on(cluster):
         async with Lock(client, "/lock") as hold:
             task = asyncio.create_task(scheduler.run_forever(work))
             await asyncio.sleep(0)
+            if is_lost:
+                cluster.remove(hold.path)
+                await hold.wait_lost()
         await asyncio.sleep(12)
         runs = await scheduler.history()
     await task
-    assert runs[-1].status == "succeeded"
+    assert runs[-1].status == status
 
 
 @in_virtual_time
@@ -391,12 +416,16 @@ async def test_a_run_that_has_seen_the_lock_around_its_scheduler_lost_is_stopped
     assert (run.status, run.detail) == ("stopped", "it saw a hold around the scheduler end")
 
 
-@pytest.mark.parametrize("handler", ["ignores it", "acknowledges"])
+@pytest.mark.parametrize("handler", ["ignores it", "acknowledges", "fails once", "is lost once"])
 @in_virtual_time
 async def test_a_worker_can_go_on_without_the_lock_around_it(cluster, handler):
     async def work(job):
-        if handler == "acknowledges" and not hold.is_held:
-            await job.ack()
+        if handler != "ignores it" and not hold.is_held:
+            if (handler, job.attempt) == ("is lost once", 1):
+                cluster.remove(job.path)
+                await job.wait_lost()
+            fails = (handler, job.attempt) == ("fails once", 1)
+            await job.ack(client.transaction().delete("/missing") if fails else None)
 
     async with client_of(cluster) as client, Lock(client, "/lock") as hold:
         queue = WorkQueue(client, "/r")
@@ -404,7 +433,7 @@ async def test_a_worker_can_go_on_without_the_lock_around_it(cluster, handler):
         cluster.remove(hold.path)
         await hold.wait_lost()
         await queue.put_all([b""] * 5)
-        await asyncio.sleep(2)
+        await asyncio.sleep(20)
         assert (await queue.size(), task.done()) == (0, False)
     await task
 

@@ -297,9 +297,10 @@ class Work:
     def note_stop_seen(self, *, is_request: bool) -> None:
         """Record that the caller has found ``is_held`` False, because of a request to stop or the
         hold's end. A job or run in which that happens may end early too, unless it is the cause."""
-        if is_request and self.owner and not (running_loop() or _enclosing.get()):
+        callers = [it for it in calling_context().get(_enclosing, ()) if it.drain]
+        if is_request and self.owner and not (running_loop() or _enclosing.get() or callers):
             self.is_seen_by_stranger = True
-        for it in (*self.supervisors, *_enclosing.get(), *calling_context().get(_enclosing, ())):
+        for it in (*self.supervisors, *_enclosing.get(), *callers):
             if it.drain and self in it.drain.around:
                 it.has_seen_stop = it.drain.has_seen_end = True
             elif is_request and it.is_draining:

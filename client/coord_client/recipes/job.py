@@ -107,6 +107,11 @@ class Job(Hold):
         self._claimed_at_ms = queue.client.clock_ms()
         self._ending = _Ending.RELEASED
         self.work.give_up = lambda: release_on_exit(self._client, self._decline())
+        self.has_tried_ack = False
+        """Whether :meth:`ack` or :meth:`retry` has been called.
+
+        :meta private:
+        """
         self._ack_limit: asyncio.Timeout | None = None
         """The time limit of the block's own ack, while that ack is waiting."""
         self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
@@ -119,14 +124,6 @@ class Job(Hold):
         """The item's priority. A lower number is delivered first."""
         self.data: Final = item.data
         """The item's content."""
-
-    @property
-    def is_removed(self) -> bool:
-        """Whether :meth:`ack` or :meth:`retry` has removed the item.
-
-        :meta private:
-        """
-        return self._ending is _Ending.REMOVED
 
     async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """Remove the item from the queue. Raises GuardError if the job was already lost.
@@ -187,7 +184,7 @@ class Job(Hold):
         """Yield the operations that remove the item. The hold ends whatever their outcome."""
         check_loop(self._loop)
         lost = f"job {self.id} of {self._queue.path} is no longer held"
-        self.is_settled = True
+        self.is_settled = self.has_tried_ack = True
         try:
             if not self.is_valid:
                 raise GuardError(lost)
@@ -238,7 +235,7 @@ class Job(Hold):
         await self.release()
 
     async def _release(self) -> None:
-        if self.is_removed:
+        if self._ending is _Ending.REMOVED:
             return
         is_same_session = self._client.session_id == self._session_id
         if self._ending is _Ending.INTERRUPTED and is_same_session:

@@ -168,7 +168,7 @@ class QueueWorkers:
 
     def _stop_if_outlived(self, job: Job) -> None:
         it = job.work.drain
-        if it and it.may_have_seen_end and not (job.is_removed or it.has_begun):
+        if it and it.may_have_seen_end and not (job.has_tried_ack or job.is_lost or it.has_begun):
             if not self._stopped.is_set():
                 text = "%r: stopping after job %s, because a hold around run_forever is not held"
                 log.warning(text, self._queue, job.id)

@@ -130,8 +130,9 @@ class Scheduler:
         and the schedule goes on. A run is never retried. Only errors that rule out scheduling are
         raised, such as NoAuthError and ForeignPathError.
 
-        If this is called under a hold, a run that finds that hold lost or told to stop is told to
-        stop too, and counts as ``stopped``.
+        If this is called under a hold, a run that finds that hold's ``is_held`` False counts as
+        ``stopped``, and its own turns False too. That does not apply to runs that begin after the
+        hold's block has ended without a loss.
         """
         check_function("work", work, is_awaited=True)
         await self._dir.client.yield_if_closing()

@@ -176,12 +176,15 @@ class WorkQueue:
         waits for them, and returns their jobs without using up an attempt. It also returns the job
         of a handler that has seen a request to stop, on its own hold or another.
 
-        A hold is *around* this call if the calling task or thread has it when the call begins. Its
-        loss alone does not end the call. If a handler finds its ``is_held`` False, however, the job
-        is returned and the call ends as at a shutdown, unless the handler calls ``ack`` or
-        ``retry``. Acquire the hold again before the next call. A thread of your own pool counts as
-        the handler only through ``run_in_executor``, or if the hold was told to stop. To give up on
-        any other hold's loss, call ``job.release()``.
+        A hold is *around* this call if the call begins in its block or function, or in the task or
+        thread that acquired it. Its loss alone does not end the call. If a handler finds its
+        ``is_held`` False, however, the job is returned and the call ends as at a shutdown, unless
+        the handler calls ``ack`` or ``retry``. Acquire the hold again before the next call.
+
+        The handler includes its calls of ``asyncio.to_thread``, and of ``run_in_executor`` with
+        None or a plain ThreadPoolExecutor. If any other thread sees such a hold told to stop, all
+        jobs are returned. If only that thread sees a loss, or the hold is not around this call, the
+        handler must call ``job.release()`` to give up.
 
         A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
         third or a later one, or its last, is then a *suspect*. A client runs one suspect at a time

@@ -356,7 +356,7 @@ class Runner:
         async with self._claiming, self._directory.ephemeral(name, before=write) as created:
             due = datetime.fromtimestamp(claim.scheduled, self.schedule.zone)
             hold = ScheduledRun(self._client, created, due)
-            hold.work.drain = Drain({it for it in self._around if not it.is_left})
+            hold.work.drain = Drain({it for it in self._around if it.is_lost or not it.is_left})
             self._claims.add(hold.path)
             job = self._job(self._settings, claim, hold, due_at)
             self._jobs[asyncio.create_task(job, name=f"coord-{name}")] = hold
