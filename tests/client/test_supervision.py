@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import gc
 import logging
 import signal
@@ -359,6 +360,32 @@ async def test_a_job_is_returned_if_its_executor_call_has_seen_the_lock_around_i
     assert not await counts_as_done(cluster, "queue")
 
 
+@pytest.mark.parametrize("call", ["to_thread", "run_in_executor"])
+@in_virtual_time
+async def test_a_job_is_returned_if_a_thread_of_the_run_around_it_has_seen_a_stop(cluster, call):
+    """That thread may have passed the request on to the handler."""
+    loop, flag, ended = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
+
+    async def work(_):
+        if not ended.is_set():
+            task = asyncio.create_task(serve(client, "queue", lambda _: flag.wait()))
+            await asyncio.sleep(1)
+            hold.revoke()
+            run = [contextvars.copy_context().run] if call == "to_thread" else []
+            with ThreadPoolExecutor() as pool:
+                looked = loop.run_in_executor(pool, *run, lambda: hold.is_held)
+            flag.set()
+            await asyncio.wait([task, looked], timeout=5)
+            ended.set()
+
+    client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=loop.now_ms)
+    async with client, Lock(client, "/lock") as hold:
+        task = asyncio.create_task(Scheduler(client, "/cron", every_s=60).run_forever(work))
+        await ended.wait()
+    await task
+    assert not await counts_as_done(cluster, "queue")
+
+
 @in_virtual_time
 async def test_a_jobs_executor_call_that_sees_a_stop_does_not_undo_other_jobs(cluster):
     loop = asyncio.get_running_loop()
@@ -418,7 +445,7 @@ async def test_a_run_that_has_seen_the_lock_around_its_scheduler_lost_is_stopped
 
 @pytest.mark.parametrize("handler", ["ignores it", "acknowledges", "fails once", "is lost once"])
 @in_virtual_time
-async def test_a_worker_can_go_on_without_the_lock_around_it(cluster, handler):
+async def test_a_worker_can_go_on_without_the_lock_around_it(cluster, caplog, handler):
     async def work(job):
         if handler != "ignores it" and not hold.is_held:
             if (handler, job.attempt) == ("is lost once", 1):
@@ -436,6 +463,7 @@ async def test_a_worker_can_go_on_without_the_lock_around_it(cluster, handler):
         await asyncio.sleep(20)
         assert (await queue.size(), task.done()) == (0, False)
     await task
+    assert ("failed in attempt 1" in caplog.text) == (handler == "fails once")
 
 
 @in_virtual_time

@@ -263,7 +263,7 @@ class Work:
     calls: set[ExecutorCall] = field(default_factory=set)
     release: asyncio.Task[None] | None = None
     give_up: Callable[[], Awaitable[None]] | None = None
-    """Prepares an unreleased hold for the end of its session in a shutdown."""
+    """Set only for a job. Returns its item before a shutdown ends the session."""
     _callbacks: list[Callable[[], object]] = field(default_factory=list)
 
     @property
@@ -297,10 +297,11 @@ class Work:
     def note_stop_seen(self, *, is_request: bool) -> None:
         """Record that the caller has found ``is_held`` False, because of a request to stop or the
         hold's end. A job or run in which that happens may end early too, unless it is the cause."""
-        callers = [it for it in calling_context().get(_enclosing, ()) if it.drain]
-        if is_request and self.owner and not (running_loop() or _enclosing.get() or callers):
+        callers = (*_enclosing.get(), *calling_context().get(_enclosing, ()))
+        is_in_job = any(it.give_up for it in callers)
+        if is_request and self.owner and not (running_loop() or is_in_job):
             self.is_seen_by_stranger = True
-        for it in (*self.supervisors, *_enclosing.get(), *callers):
+        for it in (*self.supervisors, *callers):
             if it.drain and self in it.drain.around:
                 it.has_seen_stop = it.drain.has_seen_end = True
             elif is_request and it.is_draining:

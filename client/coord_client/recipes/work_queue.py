@@ -216,7 +216,11 @@ class WorkQueue:
                 raise
 
         async def handle(job: Job) -> None:
-            if await supervise(do, job, partial(log_if_stopping, f"job {job.id}")):
+            def absorbs(error: BaseException, is_stopping: bool) -> bool:
+                is_failure = job.has_tried_ack and not job.work.is_draining
+                return log_if_stopping(f"job {job.id}", error, is_stopping and not is_failure)
+
+            if await supervise(do, job, absorbs):
                 # The program may have cancelled the handler together with this call.
                 job.work.has_seen_stop |= job.work.is_draining
 
