@@ -360,17 +360,20 @@ async def test_a_job_is_returned_if_its_executor_call_has_seen_the_lock_around_i
     assert not await counts_as_done(cluster, "queue")
 
 
+@pytest.mark.parametrize("outer", DRAINING)
 @pytest.mark.parametrize("call", ["to_thread", "run_in_executor"])
 @in_virtual_time
-async def test_a_job_is_returned_if_a_thread_of_the_run_around_it_has_seen_a_stop(cluster, call):
+async def test_a_job_is_returned_if_a_thread_of_outer_work_has_seen_a_stop(cluster, call, outer):
     """That thread may have passed the request on to the handler."""
     loop, flag, ended = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
 
-    async def work(_):
+    async def work(hold):
         if not ended.is_set():
             task = asyncio.create_task(serve(client, "queue", lambda _: flag.wait()))
             await asyncio.sleep(1)
             hold.revoke()
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
             run = [contextvars.copy_context().run] if call == "to_thread" else []
             with ThreadPoolExecutor() as pool:
                 looked = loop.run_in_executor(pool, *run, lambda: hold.is_held)
@@ -379,20 +382,26 @@ async def test_a_job_is_returned_if_a_thread_of_the_run_around_it_has_seen_a_sto
             ended.set()
 
     client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=loop.now_ms)
-    async with client, Lock(client, "/lock") as hold:
-        task = asyncio.create_task(Scheduler(client, "/cron", every_s=60).run_forever(work))
+    async with client:
+        await (queue := WorkQueue(client, "/outer")).put(b"")
+        recipe = queue if outer == "queue" else Scheduler(client, "/cron", every_s=60)
+        task = asyncio.create_task(recipe.run_forever(work))
         await ended.wait()
     await task
     assert not await counts_as_done(cluster, "queue")
 
 
+@pytest.mark.parametrize("acks", [False, True])
 @in_virtual_time
-async def test_a_jobs_executor_call_that_sees_a_stop_does_not_undo_other_jobs(cluster):
+async def test_a_jobs_executor_call_that_sees_a_stop_does_not_undo_other_jobs(cluster, acks):
     loop = asyncio.get_running_loop()
 
     async def work(job):
         await asyncio.sleep(2)
         if job.data == b"looks":
+            if acks:
+                await job.ack()
+                await asyncio.sleep(0.1)
             hold.revoke()
             with ThreadPoolExecutor() as pool:
                 call = loop.run_in_executor(pool, lambda: hold.is_held)
@@ -403,8 +412,9 @@ async def test_a_jobs_executor_call_that_sees_a_stop_does_not_undo_other_jobs(cl
     async with client, Lock(client, "/lock") as hold:
         queue = WorkQueue(client, "/r")
         await queue.put_all([b"looks", b"", b""])
-        await asyncio.wait_for(queue.run_forever(work, 3), 10)
-        assert await queue.size() == 1
+        await asyncio.wait([task := asyncio.create_task(queue.run_forever(work, 3))], timeout=10)
+        assert (await queue.size(), task.done()) == ((0, False) if acks else (1, True))
+    await task
 
 
 @pytest.mark.parametrize(("is_lost", "status"), [(False, "succeeded"), (True, "stopped")])
@@ -427,10 +437,14 @@ async def test_a_scheduler_outlives_a_locks_block_unless_it_was_lost(cluster, is
     assert runs[-1].status == status
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
 @in_virtual_time
-async def test_a_run_that_has_seen_the_lock_around_its_scheduler_lost_is_stopped(cluster):
+async def test_a_run_is_stopped_by_the_loss_of_the_lock_around_it(cluster, is_cancelled):
     async def work(_):
         cluster.remove(hold.path)
+        if is_cancelled:
+            task.cancel()
+            await asyncio.Event().wait()
         await hold.wait_lost()
 
     async with client_of(cluster) as client, Lock(client, "/lock") as hold:
@@ -439,8 +453,8 @@ async def test_a_run_that_has_seen_the_lock_around_its_scheduler_lost_is_stopped
         await hold.wait_lost()
         await asyncio.sleep(1)
         (run,) = await scheduler.history()
-    await task
-    assert (run.status, run.detail) == ("stopped", "it saw a hold around the scheduler end")
+    await asyncio.wait([task])
+    assert (run.status, run.detail) == ("stopped", "a hold around the scheduler ended")
 
 
 @pytest.mark.parametrize("handler", ["ignores it", "acknowledges", "fails once", "is lost once"])

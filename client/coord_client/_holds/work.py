@@ -202,6 +202,7 @@ class Work:
     """Whether a ``with`` block or recipe encloses the work, and so reports its end."""
     is_supervised: bool = False
     """Whether a recipe stops the work on request, so closing need not cancel the owner."""
+    is_job: bool = False
     is_inside: bool = False
     """Whether the owner entered, or was started in, the client's ``async with`` block or a later
     client's. Also True if the client has no such block. An owner outside may be awaiting the close,
@@ -298,7 +299,7 @@ class Work:
         """Record that the caller has found ``is_held`` False, because of a request to stop or the
         hold's end. A job or run in which that happens may end early too, unless it is the cause."""
         callers = (*_enclosing.get(), *calling_context().get(_enclosing, ()))
-        is_in_job = any(it.give_up for it in callers)
+        is_in_job = any(it.is_job and it.drain and self in it.drain.around for it in callers)
         if is_request and self.owner and not (running_loop() or is_in_job):
             self.is_seen_by_stranger = True
         for it in (*self.supervisors, *callers):

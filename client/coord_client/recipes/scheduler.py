@@ -181,9 +181,7 @@ class Scheduler:
             run.leave(error)
             await self._dir.client.work.wait_own_calls([run.work])
         if run.work.has_seen_stop or (run.is_lost and isinstance(error, CoordError | None)):
-            is_outlived = (it := run.work.drain) and it.has_seen_end and not it.has_begun
-            cause = "it saw a hold around the scheduler end" if is_outlived else _STOP_DETAIL
-            cause = "its hold was lost" if run.is_lost else cause
+            cause = "its hold was lost" if run.is_lost else _STOP_DETAIL
             return replace(claim, status="stopped", detail=cause)
         if error is None:
             return replace(claim, status="succeeded")
