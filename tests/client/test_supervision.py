@@ -391,30 +391,27 @@ async def test_a_job_is_returned_if_a_thread_of_outer_work_has_seen_a_stop(clust
     assert not await counts_as_done(cluster, "queue")
 
 
-@pytest.mark.parametrize("acks", [False, True])
 @in_virtual_time
-async def test_a_jobs_executor_call_that_sees_a_stop_does_not_undo_other_jobs(cluster, acks):
-    loop = asyncio.get_running_loop()
+async def test_all_jobs_are_returned_if_one_jobs_thread_has_seen_an_outer_stop(cluster):
+    """A thread that one handler has started, such as a shared writer, may work for all."""
+    loop, flag = asyncio.get_running_loop(), asyncio.Event()
 
     async def work(job):
-        await asyncio.sleep(2)
         if job.data == b"looks":
-            if acks:
-                await job.ack()
-                await asyncio.sleep(0.1)
+            await asyncio.sleep(2)
             hold.revoke()
             with ThreadPoolExecutor() as pool:
                 call = loop.run_in_executor(pool, lambda: hold.is_held)
             await call
-        await asyncio.sleep(1)
+            flag.set()
+        await flag.wait()
 
     client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=loop.now_ms)
     async with client, Lock(client, "/lock") as hold:
         queue = WorkQueue(client, "/r")
         await queue.put_all([b"looks", b"", b""])
-        await asyncio.wait([task := asyncio.create_task(queue.run_forever(work, 3))], timeout=10)
-        assert (await queue.size(), task.done()) == ((0, False) if acks else (1, True))
-    await task
+        await asyncio.wait_for(queue.run_forever(work, 3), 10)
+        assert await queue.size() == 3
 
 
 @pytest.mark.parametrize(("is_lost", "status"), [(False, "succeeded"), (True, "stopped")])
@@ -435,6 +432,22 @@ async def test_a_scheduler_outlives_a_locks_block_unless_it_was_lost(cluster, is
         runs = await scheduler.history()
     await task
     assert runs[-1].status == status
+
+
+@in_virtual_time
+async def test_a_lock_that_was_lost_long_ago_is_not_why_a_shutdown_stops_a_run(cluster):
+    async with client_of(cluster) as client:
+        scheduler, began = Scheduler(client, "/r", every_s=60), asyncio.Event()
+        async with Lock(client, "/lock") as hold:
+            serving = scheduler.run_forever(lambda run: began.set() or run.wait_lost())
+            task = asyncio.create_task(serving)
+            await asyncio.sleep(0)
+            cluster.remove(hold.path)
+            await hold.wait_lost()
+        await began.wait()
+        task.cancel()
+        await asyncio.wait([task])
+        assert "shutdown" in (await scheduler.history())[-1].detail
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

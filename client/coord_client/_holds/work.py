@@ -178,8 +178,13 @@ class Drain:
 
     @property
     def may_have_seen_end(self) -> bool:
-        """Like ``has_seen_end``, but also True if an unknown thread has seen a request to stop."""
-        return self.has_seen_end or any(it.is_seen_by_stranger for it in self._open)
+        """Like ``has_seen_end``, but also True if any thread has seen a request to stop."""
+        return self.has_seen_end or any(it.is_seen_by_thread for it in self._open)
+
+    @property
+    def is_outlived(self) -> bool:
+        """Whether the end of a hold around the recipe, and not a shutdown, has stopped the work."""
+        return any(it.is_lost for it in self._open) or (self.has_seen_end and not self.has_begun)
 
 
 @dataclass(eq=False, repr=False, slots=True, weakref_slot=True)
@@ -202,7 +207,6 @@ class Work:
     """Whether a ``with`` block or recipe encloses the work, and so reports its end."""
     is_supervised: bool = False
     """Whether a recipe stops the work on request, so closing need not cancel the owner."""
-    is_job: bool = False
     is_inside: bool = False
     """Whether the owner entered, or was started in, the client's ``async with`` block or a later
     client's. Also True if the client has no such block. An owner outside may be awaiting the close,
@@ -232,8 +236,8 @@ class Work:
     """Cancels the task of a block that a close has dropped, unless the block ends first."""
     has_seen_stop: bool = False
     """Whether a request to stop has reached the work, which may therefore have ended early."""
-    is_seen_by_stranger: bool = False
-    """Whether it has reached a thread that may work for any job of the recipes inside."""
+    is_seen_by_thread: bool = False
+    """Whether it has reached a thread, which may work for any job of the recipes inside."""
     drain: Drain | None = None
     """Set if a shutdown leaves it to the recipe when to tell the work to stop."""
     ends_drains: bool = False
@@ -298,11 +302,9 @@ class Work:
     def note_stop_seen(self, *, is_request: bool) -> None:
         """Record that the caller has found ``is_held`` False, because of a request to stop or the
         hold's end. A job or run in which that happens may end early too, unless it is the cause."""
-        callers = (*_enclosing.get(), *calling_context().get(_enclosing, ()))
-        is_in_job = any(it.is_job and it.drain and self in it.drain.around for it in callers)
-        if is_request and self.owner and not (running_loop() or is_in_job):
-            self.is_seen_by_stranger = True
-        for it in (*self.supervisors, *callers):
+        if is_request and self.owner and not running_loop():
+            self.is_seen_by_thread = True
+        for it in (*self.supervisors, *_enclosing.get(), *calling_context().get(_enclosing, ())):
             if it.drain and self in it.drain.around:
                 it.has_seen_stop = it.drain.has_seen_end = True
             elif is_request and it.is_draining:
@@ -661,7 +663,7 @@ class WorkTable:
         if not work.is_abandoned:
             self._holds.pop(work, None)
             self._deadlines.pop(work, None)
-            work.owner, work.parts, work.supervisors, work.is_seen_by_stranger = None, (), (), False
+            work.owner, work.parts, work.supervisors, work.is_seen_by_thread = None, (), (), False
             work.older.clear()
             work.give_up = None  # Contexts keep the work, and must not keep its job's data.
 

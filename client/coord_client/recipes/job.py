@@ -106,7 +106,6 @@ class Job(Hold):
         self._item = item
         self._claimed_at_ms = queue.client.clock_ms()
         self._ending = _Ending.RELEASED
-        self.work.is_job = True
         self.work.give_up = lambda: release_on_exit(self._client, self._decline())
         self.has_tried_ack = False
         """Whether :meth:`ack` or :meth:`retry` has been called.

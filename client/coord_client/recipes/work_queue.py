@@ -182,9 +182,10 @@ class WorkQueue:
         the handler calls ``ack`` or ``retry``. Acquire the hold again before the next call.
 
         The handler includes its calls of ``asyncio.to_thread``, and of ``run_in_executor`` with
-        None or a plain ThreadPoolExecutor. If any other thread sees such a hold told to stop, all
-        jobs are returned. If only that thread sees a loss, or the hold is not around this call, the
-        handler must call ``job.release()`` to give up.
+        None or a plain ThreadPoolExecutor. If only another thread sees the loss, or the hold is not
+        around this call, the handler must call ``job.release()`` to give up. If any thread sees a
+        hold around the call told to stop, all unacknowledged jobs are returned, because that thread
+        may work for any of them.
 
         A crash of the worker counts as an attempt of all its jobs. A job whose next attempt is its
         third or a later one, or its last, is then a *suspect*. A client runs one suspect at a time

@@ -433,7 +433,7 @@ class Runner:
                     run = await self._execute(settings, claim, hold)
         finally:
             self._executing.pop(claim.scheduled, None)
-            if run.detail == settings.stop_detail and _has_outlived(hold.work.drain):
+            if run.detail == settings.stop_detail and (it := hold.work.drain) and it.is_outlived:
                 run = replace(run, detail="a hold around the scheduler ended")
             if run.started is not None:
                 run = replace(run, duration_s=round(self._clock.monotonic() - began, 3))
@@ -535,13 +535,6 @@ class Runner:
             text += f": {details}"
         report = self._report if is_good else self._report.warning
         report(f"run_{status}", text, path=path, **asdict(run))
-
-
-def _has_outlived(it: Drain | None) -> bool:
-    """Whether the end of a hold around the scheduler, and not a shutdown, has stopped a run."""
-    if it is None:
-        return False
-    return any(work.is_lost for work in it.around) or (it.has_seen_end and not it.has_begun)
 
 
 def _after_calls(work: Work, callback: Callable[[], None]) -> None:
