@@ -435,6 +435,22 @@ async def test_a_scheduler_outlives_a_locks_block_unless_it_was_lost(cluster, is
 
 
 @in_virtual_time
+async def test_a_run_is_stopped_once_a_thread_has_seen_the_lock_around_it_revoked(cluster):
+    clock_ms = asyncio.get_running_loop().now_ms
+    client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=clock_ms)
+    async with client, Lock(client, "/lock") as hold:
+        scheduler = Scheduler(client, "/r", every_s=5)
+        task = asyncio.create_task(scheduler.run_forever(lambda _: asyncio.sleep(0)))
+        hold.revoke()
+        with ThreadPoolExecutor() as pool:
+            assert not pool.submit(lambda: hold.is_held).result()
+        await asyncio.sleep(12)
+        run = (await scheduler.history())[-1]
+    await task
+    assert (run.status, run.detail) == ("stopped", "a hold around the scheduler ended")
+
+
+@in_virtual_time
 async def test_a_lock_that_was_lost_long_ago_is_not_why_a_shutdown_stops_a_run(cluster):
     async with client_of(cluster) as client:
         scheduler, began = Scheduler(client, "/r", every_s=60), asyncio.Event()

@@ -184,7 +184,8 @@ class Drain:
     @property
     def is_outlived(self) -> bool:
         """Whether the end of a hold around the recipe, and not a shutdown, has stopped the work."""
-        return any(it.is_lost for it in self._open) or (self.has_seen_end and not self.has_begun)
+        is_lost = any(it.is_lost for it in self._open)
+        return is_lost or (self.may_have_seen_end and not self.has_begun)
 
 
 @dataclass(eq=False, repr=False, slots=True, weakref_slot=True)

@@ -132,7 +132,8 @@ class Scheduler:
 
         If this is called under a hold, a run that finds that hold's ``is_held`` False counts as
         ``stopped``, and its own turns False too. That does not apply to runs that begin after the
-        hold's block has ended without a loss.
+        hold's block has ended without a loss. Every run counts as ``stopped`` once any thread has
+        seen that hold told to stop.
         """
         check_function("work", work, is_awaited=True)
         await self._dir.client.yield_if_closing()
